@@ -34,6 +34,7 @@ pub mod reminder;
 pub mod secret_file;
 pub mod security;
 pub mod service;
+pub mod streak;
 pub mod tls;
 pub mod unix_socket;
 pub mod usage;

@@ -96,7 +96,7 @@ impl Node {
         if let Some(node) = driver.env.local.get(address) {
             // The storage node runs in this process: this task sends and receives, without gRPC.
             let mut call = node.open(&cluster.signed(Request::new(())))?;
-            let mut requests = Requests::new(signal, Linger::SocketPoll, || driver.collect(store));
+            let mut requests = Requests::new(signal, Linger::SocketPoll(is_single), || driver.collect(store));
             loop {
                 let reply = poll_fn(|cx| {
                     while let Poll::Ready(request) = requests.poll_message(cx) {
@@ -119,8 +119,14 @@ impl Node {
         // drop the stream on this one; on any other, the wrapper would panic.
         let source = SendWrapper::new(driver.clone());
         let mut cutter = Cutter::default();
-        let requests =
-            Requests::new(signal, Linger::SocketPoll, move || cutter.next(|| source.collect(store)));
+        let requests = Requests::new(signal, Linger::SocketPoll(is_single), move || {
+            cutter.next(|| source.collect(store))
+        });
         receive_all(client.stream(cluster.signed(Request::new(requests))), on_reply).await
     }
+}
+
+/// Returns true if the message has only one command.
+fn is_single(message: &proto::v1::DataRequest) -> bool {
+    matches!(&message.batches[..], [batch] if commands::wire::commands(&batch.commands).nth(1).is_none())
 }

@@ -13,6 +13,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use daemon::streak::Streak;
 use futures::task::AtomicWaker;
 use tokio_stream::Stream;
 use tonic::{Response, Status, Streaming};
@@ -82,19 +83,20 @@ impl SendSignal {
 }
 
 /// The point until which a woken sender waits, so that other clients can add to the same message.
-#[derive(Clone, Copy)]
-pub enum Linger {
+pub enum Linger<M> {
     /// The sender waits until the tasks that are already runnable have run.
     ReadyTasks,
-    /// The sender also waits until the runtime has polled its sockets for new input.
-    SocketPoll,
+    /// The sender also waits until the runtime has polled its sockets for new input. It does not wait at all while the
+    /// function finds a single command in each message.
+    SocketPoll(fn(&M) -> bool),
 }
 
 /// The stream of request messages to a storage node. After each wake-up it lingers, and then yields the
 /// messages that `collect` builds until that returns `None`.
-pub struct Requests<F> {
+pub struct Requests<M, F> {
     signal: Arc<SendSignal>,
-    linger: Linger,
+    linger: Linger<M>,
+    singles: Streak,
     collect: F,
     phase: Phase,
 }
@@ -107,9 +109,9 @@ enum Phase {
     Sending,
 }
 
-impl<M, F: FnMut() -> Option<M>> Requests<F> {
-    pub fn new(signal: Arc<SendSignal>, linger: Linger, collect: F) -> Self {
-        Self { signal, linger, collect, phase: Phase::Idle }
+impl<M, F: FnMut() -> Option<M>> Requests<M, F> {
+    pub fn new(signal: Arc<SendSignal>, linger: Linger<M>, collect: F) -> Self {
+        Self { signal, linger, singles: Streak::default(), collect, phase: Phase::Idle }
     }
 
     /// Returns the next message to send, or `Pending` while there is none.
@@ -119,7 +121,8 @@ impl<M, F: FnMut() -> Option<M>> Requests<F> {
                 Phase::Idle => {
                     ready!(self.signal.poll_woken(cx));
                     match self.linger {
-                        Linger::SocketPoll => {
+                        _ if self.singles.is_lone() => self.phase = Phase::Sending,
+                        Linger::SocketPoll(_) => {
                             self.phase = Phase::Lingering(Box::pin(tokio::task::yield_now()))
                         }
                         Linger::ReadyTasks => {
@@ -134,7 +137,12 @@ impl<M, F: FnMut() -> Option<M>> Requests<F> {
                     self.phase = Phase::Sending;
                 }
                 Phase::Sending => match (self.collect)() {
-                    Some(message) => return Poll::Ready(message),
+                    Some(message) => {
+                        if let Linger::SocketPoll(is_single) = self.linger {
+                            self.singles.note(is_single(&message));
+                        }
+                        return Poll::Ready(message);
+                    }
                     None => self.phase = Phase::Idle,
                 },
             }
@@ -142,7 +150,7 @@ impl<M, F: FnMut() -> Option<M>> Requests<F> {
     }
 }
 
-impl<M, F: FnMut() -> Option<M> + Unpin> Stream for Requests<F> {
+impl<M, F: FnMut() -> Option<M> + Unpin> Stream for Requests<M, F> {
     type Item = M;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<M>> {

@@ -331,7 +331,7 @@ impl Evaluator {
         if !is_due {
             return;
         }
-        if !self.progress.is_round_over() {
+        if !self.proposals.is_lone() && !self.progress.is_round_over() {
             // Yield first, so that batches about to arrive join this entry and replies are sent before the
             // disk gets busy.
             tokio::task::yield_now().await;

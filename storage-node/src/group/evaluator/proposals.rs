@@ -9,6 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use commands::wire;
+use daemon::streak::Streak;
 use futures::future::BoxFuture;
 use proto::v1::{Aside, BatchReply, EarlyReplies, MemoryUse, Refusal};
 use raft_rocks::{CommittedLeaderId, Payload, Raft};
@@ -123,6 +124,7 @@ pub struct Proposals {
     held: Vec<HeldReply>,
     /// The number of commands in the pending entry's write batches.
     commands: u64,
+    singles: Streak,
     /// The sequence number of the last settled entry.
     settled: EntrySeq,
 }
@@ -151,6 +153,11 @@ impl Proposals {
     /// Counts the commands of a write batch towards the pending entry.
     pub fn count_commands(&mut self, commands: u64) {
         self.commands += commands;
+    }
+
+    /// Returns true if the pending entry and the latest ones have only one command each.
+    pub fn is_lone(&self) -> bool {
+        self.commands == 1 && self.singles.is_lone()
     }
 
     /// Sends a reply once the entry `due` is settled, which may be at once.
@@ -216,6 +223,7 @@ impl Proposals {
         raft: &Raft<StateMachine>,
         leader: CommittedLeaderId,
     ) {
+        self.singles.note(self.commands <= 1);
         self.in_flight.push_back(InFlight {
             entry_seq: entry.entry_seq,
             bytes: entry.encoded.len() as u64,
