@@ -37,11 +37,10 @@ pub fn stored_bytes(
     let parts = match record.kind {
         Type::String | Type::Json | Type::Bloom => large.len(),
         Type::List => measure(kv, &range.from, &range.to, u64::MAX, large.len())?,
-        Type::SortedSet if large.pages().is_some() => {
-            measure_elements(kv, &large, samples, |member, _| MEMBER_OVERHEAD_BYTES + 2 * member.len())?
-        }
-        _ if large.has_packs() => measure_elements(kv, &large, samples, |name, value| {
-            ELEMENT_OVERHEAD_BYTES + name.len() + value.len()
+        Type::SortedSet if large.pages().is_some() => large
+            .estimate_bytes(kv, samples, |member, _| (MEMBER_OVERHEAD_BYTES + 2 * member.len()) as u64)?,
+        _ if large.has_packs() => large.estimate_bytes(kv, samples, |name, value| {
+            (ELEMENT_OVERHEAD_BYTES + name.len() + value.len()) as u64
         })?,
         // Each member of a sorted set also has an entry in the score index.
         Type::SortedSet => {
@@ -59,21 +58,6 @@ pub fn stored_bytes(
         _ => measure(kv, &range.from, &range.to, samples, large.len())?,
     };
     Ok(own.saturating_add(parts))
-}
-
-/// Estimates the total bytes of a collection's elements from the first `samples` of them.
-fn measure_elements(
-    kv: &mut dyn Kv,
-    large: &Large,
-    samples: u64,
-    bytes_of: fn(&[u8], &[u8]) -> usize,
-) -> Result<u64, StoreError> {
-    let (mut seen, mut bytes) = (0, 0);
-    large.scan(kv, 0, &mut |_, name, value| {
-        (seen, bytes) = (seen + 1, bytes + bytes_of(name, value) as u64);
-        if seen < samples { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    })?;
-    Ok((bytes / seen.max(1)).saturating_mul(large.len()))
 }
 
 /// Estimates the total bytes of about `len` pairs in a key range by measuring the first `samples` pairs.

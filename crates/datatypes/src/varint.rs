@@ -12,6 +12,13 @@ pub fn put(out: &mut impl BufMut, mut number: u64) {
     out.put_u8(number as u8);
 }
 
+/// Appends the length of `bytes`, and then `bytes`.
+#[inline]
+pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
 /// Decodes a variable-length integer from the front of `rest` and advances `rest`. Returns `None` if the
 /// integer is truncated or overflows 64 bits.
 #[inline(always)]

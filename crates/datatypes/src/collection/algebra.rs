@@ -19,6 +19,8 @@ pub(super) const WINDOW_BYTES_MAX: usize = if cfg!(test) { 64 } else { 4 << 20 }
 const WINDOW_GROWTH: u64 = 32;
 /// The number of members whose reading in order costs as much as one lookup.
 const MEMBERS_PER_LOOKUP: u64 = 8;
+/// The most candidates that are looked up even if the other input is short.
+const FEW_CANDIDATES: u64 = if cfg!(test) { 1 } else { 8 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
@@ -284,8 +286,7 @@ impl<'a> Combination<'a> {
         };
         let lookups = wanted.len() as u64;
         let wanted = wanted.iter().map(|&at| &all.items[at]);
-        let is_read =
-            lookups > MEMBERS_PER_LOOKUP.min(WINDOW_MEMBERS_MIN / 2) && lookups * MEMBERS_PER_LOOKUP >= read;
+        let is_read = lookups > FEW_CANDIDATES && lookups * MEMBERS_PER_LOOKUP >= read;
         others.clear();
         if !is_read || others.load(kv, (input, elements), window, 2 * WINDOW_BYTES_MAX)? < window.end {
             let look_up = |item| elements.get(kv, all.name(item))?.map(|value| score_of(&value)).transpose();

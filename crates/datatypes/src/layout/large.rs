@@ -192,9 +192,9 @@ impl Large {
     }
 
     /// Takes an element out of its pack. Returns false if it is in none.
-    fn unpack(&mut self, kv: &mut dyn KvMut, name: &[u8]) -> Result<bool, StoreError> {
+    fn unpack(&mut self, kv: &mut dyn KvMut, position: u32, name: &[u8]) -> Result<bool, StoreError> {
         let Some(packs) = self.packs else { return Ok(false) };
-        let was_packed = packs.remove(kv, &self.range, (position(name), name))?;
+        let was_packed = packs.remove(kv, &self.range, (position, name))?;
         self.len = self.len.saturating_sub(was_packed.into());
         Ok(was_packed)
     }
@@ -207,11 +207,12 @@ impl Large {
         value: &[u8],
         expiry_ms: Option<u64>,
     ) -> Result<bool, StoreError> {
-        if self.unpack(kv, name)? {
+        let position = position(name);
+        if self.unpack(kv, position, name)? {
             self.put_new_expiring(kv, name, value, expiry_ms);
             return Ok(false);
         }
-        let part = self.part(name);
+        let part = self.part_at(position, name);
         let old = kv.get(&part)?.map(decode).transpose()?.map(|(_, expiry_ms)| expiry_ms);
         self.reindex(kv, name, old.flatten(), expiry_ms);
         self.put_part(kv, &part, value, expiry_ms);
@@ -247,10 +248,11 @@ impl Large {
 
     /// Deletes the element `name`. Returns true if the element existed and had not expired.
     pub fn remove(&mut self, kv: &mut dyn KvMut, name: &[u8]) -> Result<bool, StoreError> {
-        if self.unpack(kv, name)? {
+        let position = position(name);
+        if self.unpack(kv, position, name)? {
             return Ok(true);
         }
-        let part = self.part(name);
+        let part = self.part_at(position, name);
         let Some((_, expiry_ms)) = kv.get(&part)?.map(decode).transpose()? else { return Ok(false) };
         self.reindex(kv, name, expiry_ms, None);
         kv.delete(Bytes::copy_from_slice(&part));
@@ -303,14 +305,25 @@ impl Large {
         Ok(())
     }
 
-    /// Copies a hash or set whose elements do not expire into the packs of a new collection `id`, in the slot and database of `head`.
-    pub fn copy_packed(&self, kv: &mut dyn KvMut, head: &[u8], id: u64) -> Result<Self, StoreError> {
+    /// Estimates the total bytes of the elements from the first `samples` of them.
+    pub(crate) fn estimate_bytes(
+        &self,
+        kv: &mut dyn Kv,
+        samples: u64,
+        bytes_of: fn(&[u8], &[u8]) -> u64,
+    ) -> Result<u64, StoreError> {
         let (mut seen, mut bytes) = (0, 0);
         self.scan(kv, 0, &mut |_, name, value| {
-            (seen, bytes) = (seen + 1, bytes + packed_bytes(name, value));
-            if seen < SAMPLE_ELEMENTS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            (seen, bytes) = (seen + 1, bytes + bytes_of(name, value));
+            if seen < samples { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
-        let mut packer = Packer::new(Self::new(head, id), self.len.saturating_mul(bytes) / seen.max(1));
+        Ok(self.len.saturating_mul(bytes) / seen.max(1))
+    }
+
+    /// Copies a hash or set whose elements do not expire into the packs of a new collection `id`, in the slot and database of `head`.
+    pub fn copy_packed(&self, kv: &mut dyn KvMut, head: &[u8], id: u64) -> Result<Self, StoreError> {
+        let bytes = self.estimate_bytes(kv, SAMPLE_ELEMENTS, packed_bytes)?;
+        let mut packer = Packer::new(Self::new(head, id), bytes);
         let mut next = Some(0);
         while let Some(from) = next.take() {
             let mut last = from;

@@ -213,10 +213,8 @@ impl Packer {
             return self.add_part(self.large.single_part(position, name, value));
         }
         self.pack.extend_from_slice(&position.to_be_bytes());
-        for text in [name, value] {
-            varint::put(&mut self.pack, text.len() as u64);
-            self.pack.extend_from_slice(text);
-        }
+        varint::put_bytes(&mut self.pack, name);
+        varint::put_bytes(&mut self.pack, value);
     }
 
     fn finish_pack(&mut self) {

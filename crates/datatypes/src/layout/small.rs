@@ -370,17 +370,11 @@ pub(super) fn outline_of_expiring(payload: &[u8]) -> Result<Bytes, StoreError> {
 
 /// Appends an encoded element. `expiry_ms` must be `Some` exactly if the payload's format has expiry times.
 fn put_element(out: &mut Vec<u8>, name: &[u8], value: &[u8], expiry_ms: Option<u64>) {
-    put_bytes(out, name);
-    put_bytes(out, value);
+    varint::put_bytes(out, name);
+    varint::put_bytes(out, value);
     if let Some(expiry_ms) = expiry_ms {
         varint::put(out, expiry_ms);
     }
-}
-
-/// Appends a length-prefixed string. The length fits in 32 bits because a command is shorter than 4 GiB.
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    varint::put(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
 }
 
 #[cfg(test)]

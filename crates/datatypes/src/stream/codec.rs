@@ -6,7 +6,7 @@ use crate::varint;
 
 use super::id::StreamId;
 
-pub(super) use crate::varint::put as put_u64;
+pub(super) use crate::varint::{put as put_u64, put_bytes};
 
 /// Appends a signed integer in zigzag encoding, so that small magnitudes are short for either sign.
 pub(super) fn put_i64(out: &mut Vec<u8>, number: i64) {
@@ -16,11 +16,6 @@ pub(super) fn put_i64(out: &mut Vec<u8>, number: i64) {
 pub(super) fn put_id(out: &mut Vec<u8>, id: StreamId) {
     put_u64(out, id.ms);
     put_u64(out, id.seq);
-}
-
-pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_u64(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
 }
 
 /// A cursor that decodes numbers, ids and strings from a stored value, in the order in which they were

@@ -8,12 +8,11 @@ use bytes::Bytes;
 
 use super::Stream;
 use super::codec::{Source, put_id, put_u64};
-use super::id::{ID_BYTES, StreamId};
+use super::id::StreamId;
 use super::limits::StreamLimits;
-use super::parts::{owned, scan};
+use super::parts::{owned, scan_ids, scan_ids_back};
 use super::trim::SINGLY_MAX;
 use crate::kv::{Kv, KvMut, StoreError};
-use crate::record::corrupt;
 
 /// The approximate listpack overheads in Redis, in bytes: of a leaf, of each entry, and of each string.
 const LEAF_BYTES: u64 = 16;
@@ -77,10 +76,10 @@ impl Leaf {
 }
 
 /// Decodes a leaf from the key and value of its stored part.
-fn decode_stored(stored: &[u8], value: &[u8]) -> Result<Leaf, StoreError> {
-    let name = stored.last_chunk::<ID_BYTES>().ok_or_else(corrupt)?;
+/// Decodes a stored leaf, whose key ends with the complement of its first id.
+fn decode_stored(complement: StreamId, value: &[u8]) -> Result<Leaf, StoreError> {
     let mut source = Source::new(value);
-    let leaf = Leaf::decode(StreamId::from_bytes(*name).complement(), &mut source)?;
+    let leaf = Leaf::decode(complement.complement(), &mut source)?;
     source.end()?;
     Ok(leaf)
 }
@@ -97,8 +96,8 @@ impl Stream {
         let from = self.parts.leaf(id);
         let to = self.parts.leaves_end();
         let mut found = None;
-        scan(kv, &from, &to, 0, &mut |stored, value| {
-            found = Some(decode_stored(stored, value)?);
+        scan_ids(kv, &from, &to, &mut |complement, value| {
+            found = Some(decode_stored(complement, value)?);
             Ok(ControlFlow::Break(()))
         })?;
         Ok(found)
@@ -115,15 +114,7 @@ impl Stream {
         }
         let from = self.parts.leaf(StreamId::MAX);
         let to = self.parts.leaves_end();
-        let mut result = Ok(());
-        kv.scan_back(&from, &to, &mut |stored, value| match decode_stored(stored, value) {
-            Ok(leaf) => visit(leaf),
-            Err(error) => {
-                result = Err(error);
-                ControlFlow::Break(())
-            }
-        })?;
-        result
+        scan_ids_back(kv, &from, &to, &mut |complement, value| Ok(visit(decode_stored(complement, value)?)))
     }
 
     /// Deletes the metadata of the oldest leaves, given by their first ids. The caller deletes their entries.

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::parts::{owned, scan};
+use super::parts::{id_of, owned, scan};
 use super::{Group, GroupEdit, Pending, Stream, StreamEntry, StreamId};
 use crate::kv::{Kv, KvMut, StoreError};
 use crate::record::corrupt;
@@ -119,7 +119,7 @@ impl Stream {
         loop {
             let mut ids = Vec::new();
             scan(kv, &from.clone(), &to, 0, &mut |stored, _| {
-                ids.push(StreamId::from_bytes(*stored.last_chunk().ok_or_else(corrupt)?));
+                ids.push(id_of(stored)?);
                 from = [stored, &[0]].concat();
                 Ok(if ids.len() < page { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
             })?;

@@ -231,7 +231,8 @@ pub(super) fn scan_ids_back(
     flow.map(drop)
 }
 
-fn id_of(stored: &[u8]) -> Result<StreamId, StoreError> {
+/// Returns the stream id at the end of a key.
+pub(super) fn id_of(stored: &[u8]) -> Result<StreamId, StoreError> {
     stored.last_chunk::<ID_BYTES>().map(|id| StreamId::from_bytes(*id)).ok_or_else(corrupt)
 }
 

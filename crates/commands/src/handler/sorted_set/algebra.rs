@@ -106,20 +106,21 @@ fn combine(
     Operands { sets, aggregate, .. }: Operands,
     visit: &mut VisitScored<'_>,
 ) -> Result<(), CommandError> {
+    if operation == Operation::Difference && sets.iter().skip(1).any(|set| set.source == 0) {
+        return Ok(());
+    }
     let mut sized = Vec::with_capacity(sets.len());
-    for (at, set) in sets.iter().enumerate() {
+    for set in &sets {
         let len = match sized.get(set.source) {
-            _ if operation == Operation::Difference => 0,
             Some(&(len, _)) => len,
             None => set.elements.len()?,
         };
-        if operation == Operation::Difference && at > 0 && set.source == 0 {
-            return Ok(());
-        }
         sized.push((len, set));
     }
-    // Scores are added from the smallest set to the largest, as in Redis.
-    sized.sort_by_key(|(len, _)| *len);
+    if operation != Operation::Difference {
+        // Scores are added from the smallest set to the largest, as in Redis.
+        sized.sort_by_key(|(len, _)| *len);
+    }
     // Each distinct input has its places in that order.
     let mut inputs: Vec<(&Elements, Vec<usize>)> = Vec::new();
     let mut input_of_source = vec![None; sets.len()];
