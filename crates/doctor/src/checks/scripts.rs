@@ -12,6 +12,8 @@ use crate::{
 
 /// The time from which on a script is named, in milliseconds.
 const LONG_MS: u64 = 1000;
+/// The default of `busy-reply-threshold`. From then on a script is an error, even if only the clients of its group get BUSY.
+const BUSY_MS: u64 = 5000;
 const BECAUSE: &str =
     "its group executes nothing else meanwhile, and other clients get BUSY after `busy-reply-threshold`";
 
@@ -38,7 +40,8 @@ pub(super) fn running(seen: &Collected) -> CheckResult {
             "the {kind} {name} of {sender} has run in group {group} for {}",
             names::lag(script.ran_ms)
         );
-        let fault = if is_refused { Fault::error(what) } else { Fault::warning(what) };
+        let is_error = is_refused || script.ran_ms >= BUSY_MS;
+        let fault = if is_error { Fault::error(what) } else { Fault::warning(what) };
         fault
             .because(BECAUSE)
             .next(format!("send {} KILL to any server, which undoes its writes", kind.to_uppercase()))

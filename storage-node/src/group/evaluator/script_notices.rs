@@ -11,6 +11,7 @@ use topology::GroupId;
 
 use super::Evaluator;
 use crate::group::{
+    execution::scripts::Paused,
     queues::{ReplyQueue, add_sink},
     schedule::Wait,
 };
@@ -37,8 +38,9 @@ impl ScriptNotices {
 impl Evaluator {
     /// Tells the other groups that a script has run for another slice, if a notice is due. A void attempt does not count, or
     /// scripts that wait in vain would extend each other's deadlines.
-    pub(super) fn announce_script(&mut self, ran: Duration, is_function: bool) {
-        let is_due = ran >= INTERVAL && self.script_notices.sent_at.is_none_or(|at| at.elapsed() >= INTERVAL);
+    pub(super) fn announce_script(&mut self, script: &Paused) {
+        let is_due =
+            script.ran() >= INTERVAL && self.script_notices.sent_at.is_none_or(|at| at.elapsed() >= INTERVAL);
         if !is_due || self.pending.loans().is_void() {
             return;
         }
@@ -46,8 +48,8 @@ impl Evaluator {
         let lenders = self.pending.loans().lenders(&self.leadership.facts().directory);
         let lenders = lenders.into_iter().map(|group| group.0).collect();
         self.send_to_all(&LoanScript {
-            ran_ms: ran.as_millis() as u64,
-            is_function,
+            ran_ms: script.ran_alone().as_millis() as u64,
+            is_function: script.is_function,
             is_over: false,
             lenders,
         });

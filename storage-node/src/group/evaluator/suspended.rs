@@ -76,7 +76,7 @@ impl Suspended {
             });
             sink.push_running(RunningScript {
                 group: group.0,
-                ran_ms: script.ran().as_millis() as u64,
+                ran_ms: script.ran_alone().as_millis() as u64,
                 function: script.is_function,
                 over: running.is_none(),
                 own,
@@ -157,7 +157,7 @@ impl Evaluator {
         self.progress.executed(begun_at.elapsed(), executed.advances());
         if let Executed::Suspended(batch) = executed {
             if let Some(script) = batch.script() {
-                self.announce_script(script.ran(), script.is_function);
+                self.announce_script(script);
             }
             self.table.put(Wait::Slice, 0, incoming);
             self.suspended = Some(Suspended { batch: *batch, sinks, notify_at, lost_tracking });
@@ -234,7 +234,7 @@ impl Evaluator {
         self.shared.inbox.each(|incoming| add_sink(sinks, &incoming.sink));
         suspended.notify(self.shared.group, self.table.get(Wait::Slice, 0));
         if let Some(script) = suspended.batch.script() {
-            self.refuse_behind_script(script.ran(), script.is_function);
+            self.refuse_behind_script(script.ran_alone(), script.is_function);
         }
     }
 

@@ -19,6 +19,11 @@ const OVERDUE_MAX: Duration = Duration::from_millis(1500);
 /// alone is not enough, because one long command may have used it.
 const OVERDUE_CHECKS_MIN: u32 = 64;
 
+thread_local! {
+    /// The real time of all slices on this thread after which their scripts have gone on.
+    static ALL_SLICES: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
 /// Enforces the time limits of one script.
 pub struct Deadline {
     /// The most processor time that the script may use.
@@ -27,6 +32,8 @@ pub struct Deadline {
     /// The time at which the current slice began.
     slice_begun: Cell<Instant>,
     checked_at: Cell<Instant>,
+    /// The part of [`ALL_SLICES`] that was before this script began, or was its own.
+    earlier_and_own_slices: Cell<Duration>,
     /// The processor time that the script had used at the last reading.
     used: Cell<Duration>,
     /// The time of the last reading in the current slice, and the thread's processor time then.
@@ -42,7 +49,17 @@ impl Deadline {
         let (used, reading, overdue, killed) = Default::default();
         let slice_begun = Cell::new(now);
         let checked_at = Cell::new(now);
-        Rc::new(Self { limit, begun: now, slice_begun, checked_at, used, reading, overdue, killed })
+        Rc::new(Self {
+            limit,
+            begun: now,
+            slice_begun,
+            checked_at,
+            earlier_and_own_slices: Cell::new(ALL_SLICES.get()),
+            used,
+            reading,
+            overdue,
+            killed,
+        })
     }
 
     /// Starts a further time slice.
@@ -55,7 +72,11 @@ impl Deadline {
 
     /// Ends a time slice after which the script continues.
     pub fn end_slice(&self) {
-        self.charge(Instant::now());
+        let now = Instant::now();
+        let slice = now - self.slice_begun.get();
+        ALL_SLICES.set(ALL_SLICES.get() + slice);
+        self.earlier_and_own_slices.update(|time| time + slice);
+        self.charge(now);
     }
 
     /// Makes the script abort at its next deadline check.
@@ -70,6 +91,12 @@ impl Deadline {
     /// Returns the real time since the script began.
     pub fn ran(&self) -> Duration {
         self.begun.elapsed()
+    }
+
+    /// Returns the real time since the script began, without the slices of other groups' scripts on its thread. Redis would have
+    /// run those before or after it, so only this time leads to BUSY.
+    pub fn ran_alone(&self) -> Duration {
+        self.ran().saturating_sub(ALL_SLICES.get().saturating_sub(self.earlier_and_own_slices.get()))
     }
 
     /// Adds the processor time since the last reading to the script's.
@@ -137,5 +164,23 @@ mod tests {
         deadline.end_slice();
         deadline.begin_slice();
         assert!(!deadline.keep_going());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn scripts_that_share_a_thread_do_not_count_each_others_slices() {
+        let run_slice = async |script: &Deadline| {
+            script.begin_slice();
+            tokio::time::advance(SLICE).await;
+            script.end_slice();
+        };
+        run_slice(&Deadline::new(Duration::MAX)).await;
+        let scripts = [(); 3].map(|()| Deadline::new(Duration::MAX));
+        for script in scripts.iter().cycle().take(30) {
+            run_slice(script).await;
+        }
+        tokio::time::advance(5 * SLICE).await;
+        for script in scripts {
+            assert_eq!((script.ran(), script.ran_alone()), (35 * SLICE, 15 * SLICE));
+        }
     }
 }

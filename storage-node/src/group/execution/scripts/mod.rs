@@ -128,6 +128,11 @@ impl Paused {
         self.ticket.inspect(|lua| lua.deadline.ran()).unwrap_or_default()
     }
 
+    /// Returns the time that counts towards BUSY: see [`Deadline::ran_alone`].
+    pub fn ran_alone(&self) -> Duration {
+        self.ticket.inspect(|lua| lua.deadline.ran_alone()).unwrap_or_default()
+    }
+
     /// Returns the script's SHA1 digest, or the function's name.
     pub fn name(&self) -> String {
         self.ticket.inspect(|lua| lua.run.name().to_owned()).unwrap_or_default()
