@@ -53,6 +53,10 @@ pub enum Error {
         "TRYAGAIN The index is still being built ({0:.0} %): repeat the query once FT.INFO shows `indexing` 0"
     )]
     Building(f64),
+    #[error(
+        "TRYAGAIN The index cannot be read at present: repeat the query, and run `miraft doctor` if that lasts"
+    )]
+    Unreadable,
     #[error("ERR a query may take {0} ms in a script or transaction: narrow it, or send it by itself")]
     TooLongForAtomic(u128),
     #[error(

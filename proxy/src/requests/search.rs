@@ -111,7 +111,7 @@ pub struct Searcher {
     backend: Rc<dyn Submit>,
     caller: Caller,
     pub begun: Instant,
-    /// The time from which the limit of an inquiry counts, which is after its wait for a stale index.
+    /// The time from which the limit of an inquiry counts, which leaves out its waits for a stale index and for its turn at the leaders.
     attempted_at: Cell<Instant>,
     /// The time that a command may take unless it has a TIMEOUT.
     pub default_limit: Duration,
@@ -173,7 +173,7 @@ impl Searcher {
                 Round::Again(_) | Round::Long => return Err(malformed_reply()),
             };
             if self.begun.elapsed() >= limit.max(self.default_limit) {
-                return Err(Error::building(stale).into());
+                return Err(if stale == 0 { Error::Unreadable } else { Error::building(stale) }.into());
             }
             sleep(pause).await;
             self.attempted_at.set(Instant::now());
@@ -202,6 +202,7 @@ impl Searcher {
             submit_request(&*self.backend, &Request { slots: Some(part.slots), ..request }, flags, sink);
         }
         drop(replies);
+        let sent_at = Instant::now();
         let mut answers = Vec::new();
         while open > 0 {
             let (reply, is_last) =
@@ -209,6 +210,7 @@ impl Searcher {
             answers.push(answer_of(reply, bytes));
             open -= usize::from(is_last);
         }
+        self.attempted_at.update(|at| at + sent_at.elapsed());
         let finish = async |answer| match answer {
             Answer::Long(long) => answer_of(self.ask_reader(long, args, limit).await, bytes),
             answer => Ok(answer),

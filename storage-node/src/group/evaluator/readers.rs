@@ -154,17 +154,25 @@ impl Evaluator {
         let stream = sink.clone();
         let answer = async move {
             let query = query?;
-            let failed = |error: std::io::Error| StoreError::Engine(error.into());
-            machine.store_through(index.await.map_err(|_| Error::Timeout)?).await.map_err(failed)?;
+            // If this replica has stopped or its disk fails, the proxy repeats the query until a leader can answer it.
+            let repeat = || Ok(Answer::Stale(0).encode());
+            let Ok(index) = index.await else { return repeat() };
+            if machine.store_through(index).await.is_err() {
+                return repeat();
+            }
             let _permit = tokio::time::timeout_at(query.deadline, READERS.acquire())
                 .await
                 .map_err(|_| Error::Timeout)?;
             let db = shared.state.lock().db().clone();
-            machine
-                .blocking()
-                .run(move || query.answer(&db, &shared, &|| stream.is_closed()))
-                .await
-                .map_err(failed)?
+            let of_reader = shared.clone();
+            let read = move || query.answer(&db, &of_reader, &|| stream.is_closed());
+            match machine.blocking().run(read).await.map_err(|error| StoreError::Engine(error.into()))? {
+                Err(CommandError::Store(StoreError::Engine(_))) => {
+                    shared.state.lock().note_disk_failure();
+                    repeat()
+                }
+                answer => answer,
+            }
         };
         tokio::spawn(async move {
             let mut reply = Vec::new();

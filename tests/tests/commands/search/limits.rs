@@ -37,6 +37,22 @@ async fn a_large_index_is_built_in_the_background_and_outlasts_a_crash() {
 }
 
 #[tokio::test]
+async fn the_wait_for_a_busy_leader_does_not_count_towards_the_timeout() {
+    let cluster = TestCluster::start_with(one_server).await;
+    let (mut client, mut other) = tokio::join!(cluster.connect(), cluster.connect());
+    send_all(&mut client, [CREATE.to_owned()]).await;
+    fill(&mut client, 10_000).await;
+    play(&mut client, "CONFIG SET busy-reply-threshold 60000 => OK").await;
+    let script = "local begun = os.clock() while os.clock() - begun < 4 do end";
+    other.write(&encode(["EVAL", script, "0"])).await.unwrap();
+    wait::until_true("the script runs", TIMEOUT, async || {
+        run(&mut client, "FUNCTION STATS").await.contains("duration_ms")
+    })
+    .await;
+    play(&mut client, "FT.AGGREGATE idx * GROUPBY 0 REDUCE MAX 1 @n AS n TIMEOUT 3000 => [1 [n 9999]]").await;
+}
+
+#[tokio::test]
 async fn an_index_counts_towards_maxmemory_and_loses_evicted_keys() {
     let cluster = TestCluster::start_with(one_server).await;
     let mut client = cluster.connect().await;
