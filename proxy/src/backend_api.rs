@@ -6,6 +6,7 @@ use commands::wire::Flags;
 use std::{future::Future, pin::Pin, rc::Rc, sync::Arc};
 
 use bytes::Bytes;
+use futures::stream::LocalBoxStream;
 use proto::v1::{Aside, BatchTimes, Changed, DeniedCall, RunningScript};
 
 use tokio::time::Instant;
@@ -70,6 +71,13 @@ impl Sink {
     }
 }
 
+/// A reply that stays with its group, and is fetched as its client reads it.
+pub struct LongReply {
+    pub length: usize,
+    /// The pieces of the reply. They end early if no replica has the rest.
+    pub pieces: LocalBoxStream<'static, Bytes>,
+}
+
 /// A receiver of replies: a client connection, or an object that merges the replies to a split command.
 ///
 /// `reply` is called exactly once for each submitted command, in any order, possibly from within `submit` (if
@@ -97,6 +105,19 @@ pub trait ReplyTarget {
     /// Returns true if a command gets BUSY instead of waiting for a long script. One of several writes does not, because
     /// the others may have taken effect.
     fn takes_busy(&self) -> bool {
+        false
+    }
+
+    /// Returns true if a long reply may come through [`relay`](Self::relay) instead of `reply`.
+    fn takes_pieces(&self) -> bool {
+        false
+    }
+
+    /// Accepts the long reply of one command.
+    fn relay(&self, _token: u64, _reply: LongReply) {}
+
+    /// Returns true if the client will not read its replies, so that a long read can end.
+    fn is_gone(&self) -> bool {
         false
     }
 

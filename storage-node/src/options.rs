@@ -96,6 +96,10 @@ daemon::server_options! {
         /// quarter of the memory budget.
         #[advanced]
         pub command_memory_bytes: usize = 0,
+        /// Reads and writes of records after which a command runs as a job on another thread, if 2 ms have not
+        /// passed before. A KiB counts as one more. A job writes 64 times as many bytes in each log entry.
+        #[advanced]
+        pub short_work: u64 = 8192,
         /// Free disk space below which writes are refused, bytes. Data that is not flushed yet counts as used
         /// space.
         #[advanced]

@@ -31,6 +31,7 @@ pub mod damage;
 pub mod disk;
 pub mod distance;
 pub mod formats;
+pub mod heavy;
 pub mod history;
 pub mod hosts;
 pub mod http;

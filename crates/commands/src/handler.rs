@@ -10,6 +10,7 @@ mod expiry;
 pub mod geo;
 pub mod hash;
 pub mod hyperloglog;
+mod items;
 pub mod json;
 pub mod keyspace;
 pub mod list;

@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use datatypes::{Admitted, Borrowed, Coverage, Kv, ReadView, SLOT_COUNT, WriteView};
+use datatypes::{Borrowed, Coverage, Kv, ReadView, SLOT_COUNT, WriteView};
 use resp::{Protocol, Reply};
 use search::{
     Aggregation, Allowance, Answer, Basis, Catalog, Context, Definition, Error, Finished, Hybrid, Inquiry,
@@ -20,9 +20,8 @@ use crate::{Args, CommandError, Cx, Id, args::is, handler::keyspace, journal, wi
 type Outcome = Result<Reply, CommandError>;
 type Answered = Result<Result<Answer, Error>, CommandError>;
 
-/// The units of work and the time after which a group leaves an inquiry to a reader.
-const SHORT_WORK_MAX: usize = 6000;
-const SHORT_TIME_MAX: Duration = Duration::from_millis(3);
+/// The longest time that TIMEOUT can allow.
+const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// The longest time for an inquiry in a script or transaction, during which its group does nothing else, and the units of work
 /// that are sure to take longer.
 const ATOMIC_TIME_MAX: Duration = Duration::from_millis(200);
@@ -75,44 +74,48 @@ fn catalog(kv: &mut dyn Kv, cx: &Cx) -> Result<Arc<Catalog>, CommandError> {
     Ok(if kv.databases().selected(cx.db) == 0 { Catalog::read(kv)? } else { Arc::default() })
 }
 
-/// Answers an inquiry for the command's slots, or fails with [`Error::Timeout`]. Also returns its slots and its time.
-fn answer(
-    kv: &mut dyn ReadView,
-    inquiry: &Inquiry,
-    cx: &Cx,
-    is_late: &dyn Fn(usize) -> bool,
-) -> Result<(Result<Answer, Error>, Admitted), CommandError> {
+/// Answers an inquiry for the command's slots, or fails with [`Error::Timeout`].
+fn answer(kv: &mut dyn ReadView, inquiry: &Inquiry, cx: &Cx, is_late: &dyn Fn(usize) -> bool) -> Answered {
     let catalog = catalog(kv, cx)?;
     let index = inquiry.index().filter(|_| inquiry.reads_keys()).and_then(|name| catalog.index(name).ok());
-    let mut admitted = kv.admit_keys(&|key| index.is_some_and(|index| index.definition.covers(key)))?;
+    let admitted = kv.admit_keys(&|key| index.is_some_and(|index| index.definition.covers(key)))?;
     kv.ignore_loans(true);
-    admitted.time_ms = admitted.time_ms.min(cx.now_ms);
+
     let mut context = Context {
         kv,
         db: cx.db,
         slots: &admitted.slots,
         excluded: &[],
-        now_ms: admitted.time_ms,
+        now_ms: admitted.time_ms.min(cx.now_ms),
         allowance: Allowance::new(is_late),
     };
     let answer = inquiry.answer(&mut context, &catalog);
     kv.ignore_loans(false);
-    Ok((answer, admitted))
+    Ok(answer)
+}
+
+/// Returns the time that an inquiry may take, which is `default` unless it has a TIMEOUT.
+pub fn time_limit(inquiry: &Inquiry, default: Duration) -> Duration {
+    match inquiry.timeout_ms() {
+        None => default,
+        Some(0) => TIMEOUT_MAX,
+        Some(ms) => Duration::from_millis(ms).min(TIMEOUT_MAX),
+    }
 }
 
 /// Executes `searchpart` with a wrapped inquiry, and returns the encoded answer.
 pub fn part(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
+    let inquiry = wrapped_inquiry(args.all())?;
+    let limit = time_limit(&inquiry, kv.search_timeout());
     let elapsed = kv.stopwatch();
-    let is_late = |work| work > SHORT_WORK_MAX || elapsed() > SHORT_TIME_MAX;
-    let answer = match answer(kv, &wrapped_inquiry(args.all())?, cx, &is_late)? {
-        (Err(Error::Timeout), admitted) => {
-            // The reader sees only what is committed. That must include this time, and the client's earlier writes.
-            kv.record_expired_read();
-            Answer::Long((admitted.time_ms, admitted.slots.to_bytes().into()))
-        }
-        (answer, _) => answer?,
-    };
-    Ok(Reply::Bulk(answer.encode()))
+    let is_late = |_| elapsed() > limit;
+    let answered = past_marks(kv, cx.now_ms, &is_late, &|kv| answer(kv, &inquiry, cx, &is_late))?;
+    Ok(Reply::Bulk(answered?.encode()))
+}
+
+/// Answers `searchlong`, with which a proxy of format 13 follows an answer of an earlier leader. The proxy then asks anew.
+pub fn ask_again() -> Reply {
+    Reply::Bulk(Answer::Stale(0).encode())
 }
 
 /// Executes the inquiry with this id in a script or transaction. A cursor gets all rows at once.
@@ -133,7 +136,7 @@ pub fn whole<const ID: u16>(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> 
             answers =
                 borrowed_answers(kv, &wrap_inquiry(spec.id, &basis, args.all()), &inquiry, cx, &is_late)?;
         }
-        answers.push(past_marks(kv, cx.now_ms, &is_late, &|kv| Ok(answer(kv, &inquiry, cx, &is_late)?.0))?);
+        answers.push(past_marks(kv, cx.now_ms, &is_late, &|kv| answer(kv, &inquiry, cx, &is_late))?);
         match answers.into_iter().collect() {
             Ok(Round::Done(partials)) => break partials,
             Ok(Round::Again(all)) => basis = all,
@@ -158,7 +161,7 @@ pub fn whole<const ID: u16>(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> 
     )
 }
 
-/// Runs `answer`. A script or transaction cannot wait for the keys that earlier commands have only marked, so if there are any, it
+/// Runs `answer`. A script, transaction or job cannot wait for the keys that earlier commands have only marked, so if there are any, it
 /// runs again on records that are rolled back.
 fn past_marks(
     kv: &mut dyn ReadView,

@@ -37,7 +37,12 @@ pub struct Cx {
     pub reach: Reach,
     /// The size limits up to which written collections keep their compact encoding.
     pub limits: EncodingLimits,
+    /// The place for a long reply, if the command's caller only sends that on.
+    pub spool: Option<Spool>,
 }
+
+/// A function that appends bytes to a spool, and returns their offset there. It returns `None` if the spool has no room.
+pub type Spool = fn(&[u8]) -> Option<u64>;
 
 impl Cx {
     /// Returns the milliseconds to add to a new deadline, so that it does not come early if it counts from `now_ms`. A

@@ -76,6 +76,8 @@ pub enum System {
     Index = 22,
     /// `FF 17 …`: the keys and slots that have yet to be indexed.
     Backlog = 23,
+    /// `FF 18 job:u64be …`: the staged values, stored changes and long reply of a command that runs as a job.
+    Job = 24,
 }
 
 impl System {

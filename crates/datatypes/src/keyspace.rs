@@ -369,6 +369,7 @@ impl<'a> Keyspace<'a> {
         loop {
             let id = self.random.next_u64();
             if !entry.is_of(id) && Large::is_vacant(self.kv, &entry.head, id)? {
+                self.kv.begin_collection(key::parts(&entry.head, id));
                 return Ok(id);
             }
         }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use topology::{Format, SLOT_COUNT, Slot, SlotSet};
 
-use crate::DatabaseMap;
+use crate::{DatabaseMap, key::Parts};
 
 /// The reason why a read from the store failed. The command fails and changes nothing.
 #[derive(Debug, thiserror::Error)]
@@ -174,6 +174,9 @@ pub trait KvMut: Kv {
     /// Tells the store the length of the value that `key` has, or that it has none, just before the key is written.
     /// That saves a store which counts its bytes a lookup.
     fn note_length(&mut self, _key: &[u8], _length: Option<usize>) {}
+
+    /// Tells the store that the command is about to fill this empty range, which no head record names yet.
+    fn begin_collection(&mut self, _parts: Parts) {}
 
     /// Deletes every key-value pair with `from <= key < to`.
     fn delete_range(&mut self, from: Bytes, to: Bytes);

@@ -205,6 +205,11 @@ pub trait ScanContext {
         Box::new(Duration::default)
     }
 
+    /// Returns the time that a search without a timeout of its own may take.
+    fn search_timeout(&self) -> Duration {
+        Duration::from_secs(10)
+    }
+
     /// Remembers that a SCAN resumes at `key`. The next SCAN call looks the key up by `number`, which is
     /// derived from the key.
     fn save_bookmark(&mut self, _number: u64, _key: &[u8]) {}

@@ -162,6 +162,7 @@ impl Replay {
         let cx = Cx {
             now_ms: self.now_ms,
             ttl_margin_ms: 0,
+            spool: None,
             has_read_time: false,
             db,
             databases: DATABASES_MAX,

@@ -84,8 +84,14 @@ pub enum Bug {
     SearchInHiddenSlots,
     /// Keeps the indexes as they are when database 0 is swapped.
     UnindexedSwap,
-    /// Lets a long query read RocksDB before the applied changes are there.
+    /// Takes the snapshot of a job before the earlier entries are applied.
     EarlySnapshot,
+    /// Lets a job hold only its first key, so that others can change its sources.
+    UnheldSource,
+    /// Stages the parts of a new value without the record by which the next leader deletes them.
+    ForgottenStaging,
+    /// Starts a read job without checking that the replica still leads.
+    SnapshotWithoutLease,
 }
 
 /// The bug that a node runs with. By default there is none.

@@ -30,6 +30,7 @@ pub fn encode(reply: &Reply, protocol: Protocol, out: &mut Vec<u8>) {
         Reply::Verbatim(format, text) if resp3 => put_verbatim(out, *format, text),
         Reply::Verbatim(_, text) => put_bulk(out, text),
         Reply::Raw(bytes) => out.extend_from_slice(bytes),
+        Reply::Spooled(_) => put_line(out, b'-', b"ERR the reply was separated from its spool"),
     }
 }
 
@@ -56,7 +57,7 @@ fn put_pieces(out: &mut Vec<u8>, pieces: &[Bytes]) {
 }
 
 /// Appends a double as a bulk string, which is its RESP2 encoding.
-pub(crate) fn put_double_bulk(out: &mut Vec<u8>, value: f64) {
+pub fn put_double_bulk(out: &mut Vec<u8>, value: f64) {
     put_bulk(out, &double(value));
 }
 
@@ -104,22 +105,24 @@ fn put_items(out: &mut Vec<u8>, kind: u8, items: &[Reply], protocol: Protocol) {
 }
 
 fn put_map(out: &mut Vec<u8>, pairs: &[(Reply, Reply)], protocol: Protocol) {
-    match protocol {
-        Protocol::Resp2 => put_head(out, b'*', pairs.len() * 2),
-        Protocol::Resp3 => put_head(out, b'%', pairs.len()),
-    }
+    put_aggregate_head(out, Aggregate::Map, 2 * pairs.len(), protocol);
     for (key, value) in pairs {
         encode(key, protocol, out);
         encode(value, protocol, out);
     }
 }
 
-fn put_bulks(out: &mut Vec<u8>, aggregate: Aggregate, bulks: &Bulks, protocol: Protocol) {
+/// Appends the header of an aggregate with `count` elements, of which a map has two for each pair.
+pub fn put_aggregate_head(out: &mut Vec<u8>, aggregate: Aggregate, count: usize, protocol: Protocol) {
     match (aggregate, protocol) {
-        (Aggregate::Array, _) | (_, Protocol::Resp2) => put_head(out, b'*', bulks.len()),
-        (Aggregate::Set, Protocol::Resp3) => put_head(out, b'~', bulks.len()),
-        (Aggregate::Map, Protocol::Resp3) => put_head(out, b'%', bulks.len() / 2),
+        (Aggregate::Array, _) | (_, Protocol::Resp2) => put_head(out, b'*', count),
+        (Aggregate::Set, Protocol::Resp3) => put_head(out, b'~', count),
+        (Aggregate::Map, Protocol::Resp3) => put_head(out, b'%', count / 2),
     }
+}
+
+fn put_bulks(out: &mut Vec<u8>, aggregate: Aggregate, bulks: &Bulks, protocol: Protocol) {
+    put_aggregate_head(out, aggregate, bulks.len(), protocol);
     out.extend_from_slice(bulks.encoded());
 }
 

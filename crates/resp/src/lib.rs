@@ -21,5 +21,5 @@ pub use bulks::{Aggregate, Bulks};
 pub use encode::encode;
 pub use items::items;
 pub use parse::{ParseError, parse};
-pub use reply::{Protocol, Reply};
+pub use reply::{Protocol, Reply, Spooled};
 pub use request::{Args, Decoded, Decoder, ProtocolError};

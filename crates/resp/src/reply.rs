@@ -46,6 +46,16 @@ pub enum Reply {
     Verbatim([u8; 3], Bytes),
     /// A reply that is already encoded for the client's protocol version.
     Raw(Bytes),
+    /// An encoded reply of which the most lies outside of memory. Only the owner of its spool can send it.
+    Spooled(Box<Spooled>),
+}
+
+/// The encoding of a long reply: `head`, then the bytes that a spool has in `body`, and then `tail`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Spooled {
+    pub head: Vec<u8>,
+    pub body: std::ops::Range<u64>,
+    pub tail: Vec<u8>,
 }
 
 impl Reply {
@@ -71,6 +81,7 @@ impl Reply {
             Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => all(replies),
             Reply::Map(pairs) => pairs.iter().map(|(key, value)| key.weight() + value.weight()).sum(),
             Reply::Bulks(_, bulks) => bulks.encoded().len(),
+            Reply::Spooled(spooled) => spooled.head.len() + spooled.tail.len(),
         };
         FRAME_BYTES_MAX + inside
     }

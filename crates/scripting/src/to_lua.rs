@@ -48,6 +48,7 @@ pub fn push(stack: &mut Stack<'_>, reply: &Reply, protocol: Protocol) {
         }),
         Reply::Bulk(text) | Reply::BigNumber(text) | Reply::Verbatim(_, text) => stack.push_text(text),
         Reply::Pieces(pieces) => stack.push_text(&pieces.concat()),
+        Reply::Spooled(_) => unreachable!("the commands of a script have no spool"),
         Reply::Raw(bytes) => match resp::parse(bytes, protocol) {
             Ok(Some((reply, _))) => push(stack, &reply, protocol),
             _ => stack.push_nil(),

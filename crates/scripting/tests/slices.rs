@@ -82,6 +82,7 @@ fn sliced(script: &str, between: impl Fn(&AlwaysSuspend)) -> (Result<Reply, Scri
     let cx = Cx {
         now_ms: 1,
         ttl_margin_ms: 0,
+        spool: None,
         has_read_time: false,
         databases: 16,
         db: 0,

@@ -16,6 +16,7 @@ fn cx() -> Cx {
     Cx {
         now_ms: 1_700_000_000_123,
         ttl_margin_ms: 0,
+        spool: None,
         has_read_time: false,
         databases: 16,
         db: 0,

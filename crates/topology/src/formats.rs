@@ -72,8 +72,8 @@ pub enum Feature {
     ReadSlots,
     /// The cluster state has the format in which the cluster was created.
     CreatedIn,
-    /// A long script may cut its batch, and every leader then refuses the later batches of that session.
-    CutBatches,
+    /// A long command cuts its batch and runs as a job, whose records the next leader finishes or deletes.
+    Jobs,
     /// A large hash or set may have many elements in one part.
     Packs,
 }
@@ -97,7 +97,7 @@ impl Feature {
             | Self::ReadSlots
             | Self::SkippedKeys
             | Self::CreatedIn
-            | Self::CutBatches
+            | Self::Jobs
             | Self::Packs => 14,
         })
     }

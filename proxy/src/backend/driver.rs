@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use commands::wire::LongReply;
 use daemon::env::Env;
 use proto::v1::{Batch, BatchReply, Changed, DataReply, DataRequest, LeaderHint};
 use tokio::{
@@ -21,7 +22,7 @@ use tokio::{
 use topology::{GroupId, StoreId};
 
 use super::{
-    Hooks,
+    Hooks, long_replies,
     node::Node,
     one_shot::{Lost, OneShots},
     router::{BatchId, BatchRouter, Effects, Limits, Numbered, Sequencer},
@@ -190,7 +191,9 @@ impl Driver {
             for running in &message.running {
                 let sender = running.own.as_ref().and_then(|script| router.sender_of(script));
                 self.hooks.script_events.script_running(running, sender);
-                router.script_running(now_ms, GroupId(running.group));
+                if !running.is_job {
+                    router.script_running(now_ms, GroupId(running.group));
+                }
             }
             for waiting in message.waiting {
                 router.batch_waits(now_ms, waiting);
@@ -198,7 +201,7 @@ impl Driver {
             for reply in message.replies.into_iter().filter_map(|reply| one_shots.reply(reply)) {
                 router.reply(now_ms, reply);
             }
-            for running in &message.running {
+            for running in message.running.iter().filter(|running| !running.is_job) {
                 router.busy_after_ms = self.hooks.script_events.busy_after_ms();
                 router.fail_behind_script(now_ms, running);
             }
@@ -260,9 +263,13 @@ impl Driver {
                 .iter()
                 .for_each(|(to, _)| script_events.delayed(to.sink.client, Delay::Unanswered));
         }
-        let replies = effects.replies.drain(..).map(|(Numbered { sink, .. }, result)| {
+        let replies = effects.replies.drain(..).filter_map(|(Numbered { sink, .. }, result)| {
             gates.executed(sink.client, sink.execution_ns);
-            (sink, result)
+            let Some(long) = result.as_deref().ok().and_then(LongReply::decode) else {
+                return Some((sink, result));
+            };
+            sink.to.relay(sink.token, long_replies::fetch(self, long));
+            None
         });
         // Invalidations follow the replies, because some replies contain the values from before the change.
         deliver(replies, flush, || {
@@ -344,9 +351,19 @@ impl Driver {
                 () = self.timer_changed.notified() => {}
             }
             self.router.borrow_mut().tick(self.clock.now_ms());
+            self.cancel_unawaited_jobs();
             self.sequencer.borrow_mut().wake_stalled();
             self.hooks.gates.tick(self.clock.recent_ms());
             self.apply_effects(true);
+        }
+    }
+
+    fn cancel_unawaited_jobs(self: &Rc<Self>) {
+        let cancellations = self.router.borrow().cancellations();
+        for (store, batch) in cancellations {
+            let (id, _) = self.one_shots.borrow_mut().send(store, batch);
+            self.one_shots.borrow_mut().forget(id);
+            self.node(store).wake();
         }
     }
 

@@ -12,6 +12,7 @@
 
 mod blocking;
 mod driver;
+mod long_replies;
 mod node;
 mod one_shot;
 mod prober;
@@ -69,6 +70,14 @@ impl Recipient for Sink {
 
     fn takes_busy(&self) -> bool {
         self.to.takes_busy()
+    }
+
+    fn takes_pieces(&self) -> bool {
+        self.to.takes_pieces()
+    }
+
+    fn is_gone(&self) -> bool {
+        self.to.is_gone()
     }
 }
 

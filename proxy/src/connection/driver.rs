@@ -256,7 +256,12 @@ impl<E: Fn(&mut ClientContext, &[&[u8]], u64) -> Execution> Driver<E> {
         if let Poll::Ready(Err(_)) = written {
             return Err(Closed);
         }
-        if (conn.is_busy() || self.ctx.session.sync.is_replica) && written.is_ready() {
+        if self.eof {
+            conn.input_ended_ms.get_or_init(|| conn.worker.shared.now_ms());
+        }
+        if (conn.is_busy() || self.ctx.session.sync.is_replica || conn.long_replies.get() > 0)
+            && written.is_ready()
+        {
             conn.drained.notify_waiters();
         }
         if output.is_done() {

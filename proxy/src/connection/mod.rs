@@ -18,6 +18,7 @@ mod deferred;
 mod driver;
 mod gating;
 mod input;
+mod long_reply;
 mod long_request;
 mod noted;
 mod output;
@@ -31,7 +32,7 @@ mod watched_keys;
 mod window;
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     future::{Future, poll_fn},
     pin::pin,
     rc::{Rc, Weak},
@@ -58,7 +59,7 @@ use self::{
 };
 use crate::{
     authorization,
-    backend_api::{ReplyTarget, RouteError, Sink},
+    backend_api::{LongReply, ReplyTarget, RouteError, Sink},
     clients::{CLIENT, ClientInfo, Subscriber},
     gates::{Flow, Pass},
     requests::args::client_args,
@@ -74,6 +75,9 @@ const FULL_SOCKET_BYTES: usize = 2 * daemon::UNSENT_BYTES_MAX;
 const DRAINING_SOCKET_BYTES: usize = FULL_SOCKET_BYTES / 4;
 /// The length in bytes up to which a single reply is sent, however low the limit on unread replies is, as in Redis.
 const SHORT_REPLY_BYTES: usize = 16 << 10;
+
+/// The time for which a long read goes on after its client has closed its side of the socket, which may still be open for the reply.
+const HALF_CLOSED_MS: u64 = 1000;
 
 /// The part of a connection that is shared with the backend and background tasks: the socket and the reply
 /// queue.
@@ -91,6 +95,10 @@ pub struct Connection {
     /// Notified when the client disconnects.
     disconnect: Notify,
     is_disconnected: Cell<bool>,
+    /// The time at which the client has closed its side of the socket.
+    input_ended_ms: OnceCell<u64>,
+    /// The number of long replies that are being written, or wait for their turn.
+    long_replies: Cell<usize>,
     /// Notified when all output has been written while a command works in the background, and on disconnect.
     drained: Notify,
     me: Weak<Self>,
@@ -128,6 +136,8 @@ impl Connection {
             background: RefCell::default(),
             disconnect: Notify::new(),
             is_disconnected: Cell::new(false),
+            input_ended_ms: OnceCell::new(),
+            long_replies: Cell::new(0),
             drained: Notify::new(),
             me: me.clone(),
         })
@@ -170,7 +180,7 @@ impl Connection {
     }
 
     /// Writes a part of a long reply, and waits until the socket has taken it or the client has disconnected.
-    /// For the background work of the only command that waits for its reply.
+    /// For the background work of the first command that waits for its reply.
     pub async fn write_part(&self, bytes: &[u8]) {
         let drained = self.drained.notified();
         if !self.is_disconnected() {
@@ -338,6 +348,35 @@ impl Connection {
         }
     }
 
+    /// Queues the rest of a reply that has `reply_bytes` in all. Returns true if a flush is due.
+    #[inline]
+    fn complete(&self, token: u64, bytes: Bytes, reply_bytes: usize) -> bool {
+        self.end_waiting_noted(token, &bytes);
+        let error = error_in(&bytes).map(Bytes::copy_from_slice);
+        let mut output = self.output.borrow_mut();
+        let completed = output.complete(token, bytes);
+        let wants_flush = output.wants_flush();
+        let limit = self.worker.shared.settings.limit(Number::OutputBytesMax);
+        if completed.is_some() && reply_bytes > limit.max(SHORT_REPLY_BYTES) {
+            self.close_for_output(limit);
+        } else if output.bytes() > limit || self.long_replies.get() > 0 {
+            // The task closes a connection that stays over the limit, and tells a long reply of its turn.
+            self.wake();
+        }
+        self.publish_sizes(&output);
+        let first = output.first_token();
+        if self.info.is_killed() {
+            // The connection's task may not run before many more replies have arrived.
+            output.close();
+        }
+        drop(output);
+        self.run_due(first);
+        if let Some(completed) = completed {
+            self.record_completed(completed, reply_bytes, error.as_deref());
+        }
+        wants_flush
+    }
+
     /// Records a completed command in the statistics and, if it was slow, in the slow log.
     fn record_completed(
         &self,
@@ -423,31 +462,8 @@ impl Drop for Connection {
 impl ReplyTarget for Connection {
     fn reply(&self, token: u64, result: Result<Bytes, RouteError>) -> bool {
         let bytes = result.unwrap_or_else(error_reply);
-        self.end_waiting_noted(token, &bytes);
         let reply_bytes = bytes.len();
-        let error = error_in(&bytes).map(Bytes::copy_from_slice);
-        let mut output = self.output.borrow_mut();
-        let completed = output.complete(token, bytes);
-        let wants_flush = output.wants_flush();
-        let limit = self.worker.shared.settings.limit(Number::OutputBytesMax);
-        if completed.is_some() && reply_bytes > limit.max(SHORT_REPLY_BYTES) {
-            self.close_for_output(limit);
-        } else if output.bytes() > limit {
-            // Over the limit: the task closes the connection unless it can write enough first.
-            self.wake();
-        }
-        self.publish_sizes(&output);
-        let first = output.first_token();
-        if self.info.is_killed() {
-            // The connection's task may not run before many more replies have arrived.
-            output.close();
-        }
-        drop(output);
-        self.run_due(first);
-        if let Some(completed) = completed {
-            self.record_completed(completed, reply_bytes, error.as_deref());
-        }
-        wants_flush
+        self.complete(token, bytes, reply_bytes)
     }
 
     fn is_large(&self, reply_bytes: usize) -> bool {
@@ -462,6 +478,19 @@ impl ReplyTarget for Connection {
 
     fn takes_busy(&self) -> bool {
         true
+    }
+
+    fn takes_pieces(&self) -> bool {
+        true
+    }
+
+    fn relay(&self, token: u64, reply: LongReply) {
+        self.begin_long_reply(token, reply);
+    }
+
+    fn is_gone(&self) -> bool {
+        let has_ended = |ms: &u64| self.worker.shared.now_ms() >= ms + HALF_CLOSED_MS;
+        self.is_disconnected() || self.input_ended_ms.get().is_some_and(has_ended)
     }
 
     fn flush(self: Rc<Self>) {

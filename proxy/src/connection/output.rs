@@ -250,6 +250,13 @@ impl Output {
         self.messages.push_back((token, message));
     }
 
+    /// Prepares for a reply of this length that comes in parts. Returns its command, unless it is not to be written.
+    pub fn expect_parts(&mut self, token: u64, length: usize) -> Option<Call> {
+        self.window.record(length);
+        self.hold_messages(token);
+        self.pending(token).filter(|pending| !pending.silent).map(|pending| pending.call)
+    }
+
     /// Queues a part of the first pending reply for immediate writing.
     pub fn push_part(&mut self, part: &[u8]) {
         if self.socket != Socket::Closed {

@@ -13,7 +13,7 @@ use resp::{
 };
 use smallvec::SmallVec;
 
-use crate::backend_api::{ReplyTarget, RouteError, Sink};
+use crate::backend_api::{LongReply, ReplyTarget, RouteError, Sink};
 
 /// The indexes in the merged array at which one part's elements belong (used only by `Merge::ByKeyOrder`).
 pub type Positions = SmallVec<u32, 12>;
@@ -118,6 +118,18 @@ impl ReplyTarget for Gather {
 
     fn takes_busy(&self) -> bool {
         (!self.writes || self.parts.borrow().len() == 1) && self.to.takes_busy()
+    }
+
+    fn takes_pieces(&self) -> bool {
+        self.merge == Merge::Concat && self.parts.borrow().len() == 1 && self.to.takes_pieces()
+    }
+
+    fn relay(&self, _: u64, reply: LongReply) {
+        self.to.relay(self.token, reply);
+    }
+
+    fn is_gone(&self) -> bool {
+        self.to.is_gone()
     }
 
     fn flush(self: Rc<Self>) {

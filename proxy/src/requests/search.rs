@@ -1,13 +1,18 @@
 //! Sends the commands on search indexes to the groups (ADR 93). They cover all slots, on every listener.
 //!
-//! An inquiry goes to each group for its slots. A group that finds it long has it sent again in a batch of its own, so that no
-//! other client waits for it. An inquiry is repeated while an index is stale, or if the groups have answered for different ones.
+//! An inquiry goes to each group for its slots.
+//! An inquiry is repeated while an index is stale, or if the groups have answered for different ones.
 //! One that scores text takes two rounds on several groups, of which the first collects the statistics.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use bytes::Bytes;
-use commands::{Args, Id, Spec, handler::keyspace::check_flush_mode, indexes::wrap_inquiry, wire};
+use commands::{
+    Args, Id, Spec,
+    handler::keyspace::check_flush_mode,
+    indexes::{time_limit, wrap_inquiry},
+    wire,
+};
 use futures::future::try_join_all;
 use resp::{Protocol, Reply};
 use search::{Answer, Basis, Error, Inquiry, PartialResult, Round};
@@ -27,8 +32,6 @@ use crate::{
     clients::Keyspace,
 };
 
-/// The longest time that TIMEOUT can allow.
-const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// The first and the longest pause before a command is repeated.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 /// The time beyond its limit that a reader gets to report that itself.
@@ -134,11 +137,7 @@ impl Searcher {
 
     /// Returns the time that an inquiry may take.
     pub fn limit(&self, inquiry: &Inquiry) -> Duration {
-        match inquiry.timeout_ms() {
-            None => self.default_limit,
-            Some(0) => TIMEOUT_MAX,
-            Some(ms) => Duration::from_millis(ms).min(TIMEOUT_MAX),
-        }
+        time_limit(inquiry, self.default_limit)
     }
 
     /// Returns the time at which an inquiry with this limit is late.
@@ -218,6 +217,7 @@ impl Searcher {
         try_join_all(answers.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().map(finish)).await
     }
 
+    /// Sends an inquiry again that a leader of format 13 has found long. Such a leader has no jobs.
     async fn ask_reader(
         &self,
         (now_ms, slots): (u64, Bytes),

@@ -19,6 +19,8 @@ struct Script {
     since_ms: u64,
     reported_ms: u64,
     is_function: bool,
+    /// True if the script holds up only the commands that need its keys.
+    is_job: bool,
     /// The script's name and sender, if a client of this process has sent it.
     own: Option<LongScript>,
 }
@@ -45,7 +47,10 @@ impl BusyScripts {
             // The other workers hear of the script without its sender.
             let is_same = |known: &Script| known.since_ms.abs_diff(since_ms) < REPORT_TTL_MS;
             let own = own.or_else(|| scripts.remove(&group).filter(is_same)?.own);
-            scripts.insert(group, Script { since_ms, reported_ms: now_ms, is_function, own });
+            scripts.insert(
+                group,
+                Script { since_ms, reported_ms: now_ms, is_function, is_job: report.is_job, own },
+            );
         }
         self.any.store(!scripts.is_empty(), Relaxed);
     }
@@ -72,7 +77,7 @@ impl BusyScripts {
         let mut scripts = self.scripts.lock();
         scripts.retain(|_, script| now_ms < script.reported_ms + REPORT_TTL_MS);
         self.any.store(!scripts.is_empty(), Relaxed);
-        let is_long = |script: &Script| now_ms >= script.since_ms.saturating_add(limit_ms);
+        let is_long = |script: &Script| !script.is_job && now_ms >= script.since_ms.saturating_add(limit_ms);
         let found = scripts.iter().find(|(group, script)| is_long(script) && concerns(**group));
         found.map(|(_, script)| CommandError::Busy { function: script.is_function })
     }
@@ -83,7 +88,7 @@ mod tests {
     use super::*;
 
     fn report(group: u64, ran_ms: u64, over: bool) -> RunningScript {
-        RunningScript { group, ran_ms, function: group == 2, over, own: None }
+        RunningScript { group, ran_ms, function: group == 2, over, ..RunningScript::default() }
     }
 
     #[test]

@@ -33,7 +33,7 @@ use bytes::Bytes;
 use daemon::{checked_file, files};
 pub use rocksdb::Error as EngineError;
 use rocksdb::{
-    Cache, DB, DBCompressionType, ReadOptions, ReadTier, WriteBufferManager,
+    Cache, DB, DBCompressionType, ReadOptions, ReadTier, Snapshot, WriteBufferManager,
     perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats},
 };
 use topology::{GroupId, ReplicaId};
@@ -327,6 +327,7 @@ impl Engine {
         GroupDb {
             db,
             read_options,
+            snapshot: None,
             may_digest,
             longest,
             memtables: self.memtables.clone(),
@@ -338,12 +339,22 @@ impl Engine {
     }
 }
 
+self_cell::self_cell!(
+    /// A snapshot that keeps its database open.
+    struct OwnedSnapshot {
+        owner: Arc<DB>,
+        #[covariant]
+        dependent: Snapshot,
+    }
+);
+
 /// The RocksDB database of one group.
 #[derive(Clone)]
 pub struct GroupDb {
     db: Arc<DB>,
     /// The read options shared by all lookups, because creating new ones allocates.
     read_options: Arc<ReadOptions>,
+    snapshot: Option<Arc<OwnedSnapshot>>,
     may_digest: Arc<AtomicBool>,
     longest: Arc<LongestPair>,
     /// The limit of the memtables of all databases together.
@@ -365,7 +376,8 @@ impl GroupDb {
         key: &[u8],
         take: impl FnOnce(&[u8]) -> T,
     ) -> Result<Option<T>, rocksdb::Error> {
-        Ok(long_keys::get(&self.db, key, &WITHOUT_FILLING)?.map(|value| take(&value)))
+        let options = if self.snapshot.is_some() { &*self.read_options } else { &*WITHOUT_FILLING };
+        Ok(long_keys::get(&self.db, key, options)?.map(|value| take(&value)))
     }
 
     /// Looks up a key in the memtables and the block cache. Returns `None` if they cannot answer, or if the
@@ -376,6 +388,7 @@ impl GroupDb {
             options.set_read_tier(ReadTier::BlockCache);
             options
         });
+        assert!(self.snapshot.is_none(), "the reader of a snapshot may wait for the disk");
         match long_keys::get(&self.db, key, &WITHOUT_DISK).ok()? {
             Some(value) if value.len() > bytes_max => None,
             value => Some(value.map(|value| Bytes::copy_from_slice(&value))),
@@ -421,12 +434,15 @@ impl GroupDb {
     }
 
     pub fn reader(&self) -> Reader<'_> {
-        Reader::of(&self.db)
+        Reader::of(&self.db).at(self.snapshot.as_deref().map(OwnedSnapshot::borrow_dependent))
     }
 
-    /// Runs `work` with a reader that sees no later write.
-    pub fn with_snapshot<T>(&self, work: impl FnOnce(Reader<'_>) -> T) -> T {
-        Reader::with_snapshot(&self.db, work)
+    /// Returns a handle whose lookups and scans see no later write.
+    pub fn snapshot(&self) -> Self {
+        let snapshot = OwnedSnapshot::new(self.db.clone(), |db| db.snapshot());
+        let mut options = ReadOptions::default();
+        options.set_snapshot(snapshot.borrow_dependent());
+        Self { read_options: Arc::new(options), snapshot: Some(Arc::new(snapshot)), ..self.clone() }
     }
 
     /// Creates a RocksDB checkpoint (hard links) of the data written so far.

@@ -26,9 +26,9 @@ impl<'a> Reader<'a> {
         Self { db, scans: Scans::Fill, snapshot: None }
     }
 
-    /// Runs `work` with a reader that sees no later write.
-    pub(super) fn with_snapshot<T>(db: &DB, work: impl FnOnce(Reader<'_>) -> T) -> T {
-        work(Reader { snapshot: Some(&db.snapshot()), ..Reader::of(db) })
+    /// Returns a reader that sees no write after the snapshot, if there is one.
+    pub(super) fn at(self, snapshot: Option<&'a Snapshot<'a>>) -> Self {
+        Self { snapshot, ..self }
     }
 
     fn options(self) -> ReadOptions {

@@ -376,16 +376,6 @@ impl StateMachine {
         self.flush().await.map(drop)
     }
 
-    /// Writes the applied changes to RocksDB, unless it has those up to the entry `index`. Callers that wait share one flush.
-    pub async fn store_through(&self, index: u64) -> io::Result<()> {
-        let is_stored = || self.shared.state.lock().stored_index() >= index;
-        if is_stored() {
-            return Ok(());
-        }
-        let _flushing = self.flushing.lock().await;
-        if is_stored() { Ok(()) } else { self.flush().await.map(drop) }
-    }
-
     pub fn blocking(&self) -> Blocking {
         self.blocking
     }

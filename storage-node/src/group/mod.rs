@@ -8,6 +8,7 @@
 //! - `store`: the replicated state, and the format of the log entries that change it.
 //! - `observers`: clients that watch keys, are blocked on them, or cache them.
 //! - `loans`: the keys that groups lend each other, and the queue of the commands that wait for them.
+//! - `jobs`: the threads, records and long replies of the commands that run beside the evaluator.
 //! - `journal`, `marker`: the commands that have changed the data, and the state of a live import.
 //! - `regions`: the standbys and earlier origins that the group remembers.
 //! - `view`: the transaction of one command, over the state and the leader's uncommitted writes.
@@ -23,6 +24,7 @@
 mod assignment;
 mod evaluator;
 mod execution;
+mod jobs;
 pub mod journal;
 mod loans;
 mod machine;
@@ -42,6 +44,7 @@ pub use assignment::{
     Addresses, AssignedLibraries, Desired, Facts, StartedMove, libraries as stored_libraries,
 };
 pub use execution::scripts::{store_scripts, stored_scripts};
+pub use jobs::records::drop_staged;
 pub use machine::{Blocking, FlushPermit, FreezeResult};
 pub use queues::{Destination, HoldRequest, Incoming, LoadTarget, Post, Release, ReplyQueue, Request};
 pub use replica::{ArchivedIndexes, CutOff, Damaged, Patience, Replica, ReplicaConfig, Scrubs};

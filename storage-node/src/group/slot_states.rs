@@ -25,7 +25,7 @@ pub enum SlotState {
 }
 
 /// The states of a group's slots.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct SlotStates {
     /// The slots that are loading; `None` instead of an empty set.
     loading: Option<SlotSet>,

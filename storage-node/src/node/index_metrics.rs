@@ -27,7 +27,7 @@ const READINGS: [Reading; 6] = [
     ("miraft_storage_index_stale_slots", "Slots that have yet to be indexed", MetricType::Gauge, |it| {
         it.stale_slots as u64
     }),
-    ("miraft_storage_index_long_queries", "Queries that ran on a reader thread", MetricType::Counter, |it| {
+    ("miraft_storage_index_long_queries", "Queries that ran on another thread", MetricType::Counter, |it| {
         it.long_queries.0
     }),
     (

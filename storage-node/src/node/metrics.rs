@@ -149,7 +149,7 @@ const fn counter(name: &'static str, help: &'static str, read: fn(&Replica) -> u
     Reading { name, help, kind: MetricType::Counter, read }
 }
 
-const READINGS: [Reading; 22] = [
+const READINGS: [Reading; 23] = [
     gauge("miraft_storage_group_leader", "1 while this replica leads its group and answers", |r| {
         u64::from(r.is_serving())
     }),
@@ -188,6 +188,9 @@ const READINGS: [Reading; 22] = [
         "Commands executed in bundles of ordered pipelines",
         |r| r.shared().stats.bundled_commands.load(Ordering::Relaxed),
     ),
+    counter("miraft_storage_group_jobs", "Long commands that ran on another thread", |r| {
+        r.shared().stats.begun_jobs.load(Ordering::Relaxed)
+    }),
     gauge("miraft_storage_group_line_length", "Runs of commands that wait for keys", |r| {
         r.shared().stats.runs_in_wait_queue.load(Ordering::Relaxed)
     }),

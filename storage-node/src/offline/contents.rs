@@ -1,11 +1,14 @@
 //! Summarizes the data of a stopped storage node, so that tests can compare the replicas of a group.
 
 use std::{
+    collections::BTreeSet,
     hash::{DefaultHasher, Hash, Hasher},
     path::Path,
 };
 
 use anyhow::Context;
+use bytes::Bytes;
+use datatypes::{Record, key};
 use topology::GroupId;
 
 use crate::{
@@ -24,6 +27,8 @@ pub struct GroupContents {
     /// A hash of all pairs in key order and of the other applied state. The position in the log is not
     /// included.
     pub digest: u64,
+    /// The number of large values that have parts and no head record. Only a running job has such values.
+    pub unnamed_values: usize,
 }
 
 impl GroupContents {
@@ -52,6 +57,7 @@ fn of_group(engine: &Engine, group: u64) -> anyhow::Result<GroupContents> {
     let (applied_index, applied) = applied_record(&db)?;
     let mut pairs = 0;
     let mut digest = DefaultHasher::new();
+    let (mut named, mut with_parts) = (BTreeSet::new(), BTreeSet::new());
     applied.hash(&mut digest);
     let mut stored = db.reader().range(&[], &[0xFF; 16]);
     while let Some(pair) = stored.item() {
@@ -60,8 +66,18 @@ fn of_group(engine: &Engine, group: u64) -> anyhow::Result<GroupContents> {
             pair.hash(&mut digest);
             pairs += 1;
         }
+        with_parts.extend(key::parse_part(pair.0).map(|part| part.id));
+        if key::parse_head(pair.0).is_some() {
+            named.extend(Record::decode(Bytes::copy_from_slice(pair.1))?.collection_id());
+        }
         stored.next();
     }
     stored.status()?;
-    Ok(GroupContents { group, applied_index, pairs, digest: digest.finish() })
+    Ok(GroupContents {
+        group,
+        applied_index,
+        pairs,
+        digest: digest.finish(),
+        unnamed_values: with_parts.difference(&named).count(),
+    })
 }

@@ -119,6 +119,10 @@ impl DataHandler {
                 incoming.refuse(Refusal::UnknownGroup, 0, 0);
                 continue;
             };
+            if let Some(request) = incoming.batch.job_request.take() {
+                replica.answer_job_request(*request, incoming);
+                continue;
+            }
             replica.report_unreachable(incoming.batch.unreachable_leader);
             if let Some(demands) = incoming.batch.demands.take() {
                 replica.shared().limit_work(*demands, &self.queue);

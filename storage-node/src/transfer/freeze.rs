@@ -4,7 +4,11 @@
 //! memory aside. No other flush runs from the first step on, so once that flush is done, RocksDB holds exactly
 //! the frozen state, and a checkpoint keeps it. Dropping a step abandons the export.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use tokio::{
     sync::oneshot,
@@ -51,11 +55,12 @@ impl Prepared {
         Self { shared: replica.shared().clone(), permit: None }
     }
 
-    /// Pauses the group's wait queue until the lenders have confirmed all its returns, without which there is no hold. Returns
-    /// `None` if this replica does not lead.
+    /// Pauses the group's wait queue until the lenders have confirmed all its returns and its jobs' changes are applied,
+    /// without which there is no hold. Returns `None` if this replica does not lead.
     pub async fn end_returns(&self) -> Option<()> {
         let has_others = self.shared.meta.facts().as_deref()?.directory.groups.len() > 1;
-        while has_others && self.shared.load(|group| group.end_returns()).await?.is_err() {
+        let has_jobs = self.shared.stats.jobs.load(Relaxed) > 0;
+        while (has_others || has_jobs) && self.shared.load(|group| group.end_returns()).await?.is_err() {
             sleep(RETURNS_POLL).await;
         }
         Some(())

@@ -15,6 +15,7 @@ impl Default for Shard {
         let cx = Cx {
             now_ms: 1_700_000_000_000,
             ttl_margin_ms: 0,
+            spool: None,
             has_read_time: false,
             databases: 16,
             db: 0,

@@ -21,7 +21,7 @@ use super::{
     trace::Trace,
 };
 use miraft_tests::{
-    chain,
+    chain, heavy,
     history::{History, Operation, Outcome, Pipeline},
     resp::{Value, encode},
 };
@@ -51,6 +51,9 @@ const LOCK_HELD_MS: u64 = 2_000;
 const LOCK_POLL: Duration = Duration::from_millis(100);
 /// The pause between two scripts that stop whole groups.
 const CHAIN_PAUSE: Duration = Duration::from_millis(500);
+/// The members that a long command adds to a set, and the longest pause between two commands on that.
+const HEAVY_MEMBERS: usize = 150;
+const HEAVY_PAUSE_MAX_MS: u64 = 200;
 /// The number of keys written before the faults begin, enough to reach every group.
 const PROBES: usize = 16;
 
@@ -346,6 +349,23 @@ pub async fn follow_chain(id: u32, shared: Rc<Shared>) -> turmoil::Result {
             return Err(format!("the chain has {links} of its {} links", chain::LINKS).into());
         }
         sleep(CHAIN_PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Runs a client that sends long commands, and fails if it sees their sets in a wrong state.
+pub async fn send_heavy(id: u32, shared: Rc<Shared>) -> turmoil::Result {
+    let name = format!("heavy-{id}-{}", elapsed_ms());
+    let mut rng = Rng::new(shared.seed, &name);
+    let mut sets = heavy::Client::new("heavy", &name, HEAVY_MEMBERS);
+    let mut client = Client::new(id, shared.clone());
+    while shared.phase.get() < Phase::Storm {
+        sleep(POLL).await;
+    }
+    while shared.phase.get().has_load() {
+        let replies = client.pipeline(&sets.next(&mut rng)).await;
+        sets.check(&replies.unwrap_or_default())?;
+        sleep(Duration::from_millis(rng.range(1, HEAVY_PAUSE_MAX_MS))).await;
     }
     Ok(())
 }

@@ -219,6 +219,7 @@ struct Common {
     trace: Trace,
     planted: Planted,
     bundle_commands: u16,
+    short_work: u64,
     /// The host:port of each meta node.
     metas: Vec<String>,
     observer: Observer,
@@ -236,7 +237,7 @@ impl Cluster {
         seed: u64,
         layout: Layout,
         planted: Planted,
-        bundle_commands: u16,
+        (bundle_commands, short_work): (u16, u64),
         trace: &Trace,
         root: &Path,
     ) -> Self {
@@ -250,8 +251,15 @@ impl Cluster {
         let metas = processes.iter().filter(|process| process.has(Role::Meta));
         let metas = metas.map(|process| format!("{}:{META_PORT}", process.name)).collect();
         let observer = Observer { counts: Default::default(), trace: trace.clone() };
-        let common =
-            Rc::new(Common { seed, trace: trace.clone(), planted, bundle_commands, metas, observer });
+        let common = Rc::new(Common {
+            seed,
+            trace: trace.clone(),
+            planted,
+            bundle_commands,
+            short_work,
+            metas,
+            observer,
+        });
         for process in processes.iter().cloned() {
             let common = common.clone();
             sim.host(process.name.clone(), move || live(process.clone(), common.clone()));
@@ -390,6 +398,7 @@ fn store_options(process: &Process, common: &Common) -> storage_node::Options {
         checkpoint_log_bytes: CHECKPOINT_LOG_BYTES,
         log_segment_bytes: LOG_SEGMENT_BYTES,
         log_keep_entries: LOG_KEEP_ENTRIES,
+        short_work: common.short_work,
         compression: "none".to_owned(),
         report_activity: false,
         ..storage_node::Options::default()

@@ -25,6 +25,7 @@ use super::{
 
 const CLIENTS: u32 = 6;
 const TWIN_CLIENTS: u32 = 3;
+const HEAVY_CLIENTS: u32 = 2;
 /// The number of writes over groups that show that the groups serve.
 const WRITES_WITHOUT_META: usize = 20;
 const FORMING_MS: u64 = 30_000;
@@ -51,8 +52,9 @@ pub struct Plan {
     pub moves: bool,
     /// True if the clients also send long pipelines over several groups.
     pub pipelines: bool,
-    /// The value of the proxies' option of this name.
+    /// The values of the proxies' and of the storage nodes' options with these names.
     pub bundle_commands: u16,
+    pub short_work: u64,
     /// The bugs deliberately switched on in the storage nodes, to prove that the simulation finds them.
     pub planted: Planted,
     /// An optional file that gets one line per event, for comparing two runs that diverged.
@@ -101,6 +103,8 @@ enum Wrong {
     Miscounted { key: String, value: i64, done: i64, unknown: i64 },
     #[error("replicas differ: {0}")]
     Diverged(String),
+    #[error("a leak: {store} has the parts of {count} values that no head record names")]
+    Leaked { store: String, count: usize },
     #[error("state of {store} cannot be read: {error:#}")]
     Unreadable { store: String, error: anyhow::Error },
 }
@@ -171,6 +175,9 @@ async fn run_beside(
     for id in CLIENTS + 4..CLIENTS + 4 + TWIN_CLIENTS {
         clients.spawn_local(twins::run(id, shared.clone()));
     }
+    for id in 0..HEAVY_CLIENTS {
+        clients.spawn_local(client::send_heavy(CLIENTS + 5 + TWIN_CLIENTS + id, shared.clone()));
+    }
     while let Some(ended) = clients.join_next().await {
         ended??;
     }
@@ -203,7 +210,7 @@ impl World<'_> {
             plan.seed,
             plan.layout,
             plan.planted,
-            plan.bundle_commands,
+            (plan.bundle_commands, plan.short_work),
             &trace,
             root,
         );
@@ -344,12 +351,15 @@ impl Remains {
         Ok(())
     }
 
-    /// Checks that all replicas of each group contain the same data.
+    /// Checks that all replicas of each group contain the same data, and nothing that a job has left behind.
     fn compare(&self) -> Result<(), Wrong> {
         let mut first = None;
         for store in self.cluster.of(Role::Store) {
             let contents = storage_node::contents(store.dir())
                 .map_err(|error| Wrong::Unreadable { store: store.name.clone(), error })?;
+            if let count @ 1.. = contents.iter().map(|group| group.unnamed_values).sum() {
+                return Err(Wrong::Leaked { store: store.name.clone(), count });
+            }
             let (name, expected) = first.get_or_insert_with(|| (store.name.clone(), contents.clone()));
             let alike = expected.len() == contents.len()
                 && expected.iter().zip(&contents).all(|(expected, found)| expected.has_same_data(found));

@@ -118,8 +118,15 @@ fn bugs_of_moves_are_caught() {
 
 #[test]
 fn bugs_of_search_are_caught() {
-    for fault in ["unindexed-return", "search-in-hidden-slots", "early-snapshot"] {
+    for fault in ["unindexed-return", "search-in-hidden-slots"] {
         is_caught_with(fault, &["--moves", "yes"]);
+    }
+}
+
+#[test]
+fn bugs_of_jobs_are_caught() {
+    for fault in ["unheld-source", "early-snapshot", "forgotten-staging"] {
+        is_caught(fault);
     }
 }
 
@@ -156,7 +163,7 @@ fn bundles_outlast_a_crash_between_their_legs() {
 fn shows_wrong_data(verdict: &Verdict) -> bool {
     let Verdict::Violation(report) = verdict else { return false };
     let violation = report.violation.as_deref().unwrap_or_default();
-    ["is not linearizable", "increments were acknowledged", "differs from its", "a wrong copy"]
+    ["is not linearizable", "increments were acknowledged", "differs from its", "a wrong copy", "a leak"]
         .iter()
         .any(|words| violation.contains(words))
 }

@@ -7,6 +7,7 @@ mod clients;
 mod counting;
 mod diagnostics;
 mod info;
+mod jobs;
 mod keyspace;
 mod large;
 mod log_costs;

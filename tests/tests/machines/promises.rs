@@ -191,7 +191,10 @@ async fn clients_behind_a_long_command_are_told_that_the_leader_is_busy() {
     let Some(machines) = Machines::start(setup).await else { return };
     let mut sender = connect(1).await.unwrap();
     send_all(&mut sender, (0..5000).map(|member| format!("ZADD set 1 {member}"))).await;
-    sender.write(&encode([vec!["ZUNION", "50000"], vec!["set"; 50_000]].concat())).await.unwrap();
+    // A transaction that only reads and has watched a key is no job, and so blocks its group.
+    send_all(&mut sender, ["WATCH set", "MULTI"].map(str::to_owned)).await;
+    let union = encode([vec!["ZUNION", "50000"], vec!["set"; 50_000]].concat());
+    sender.write(&[union, encode(["EXEC"])].concat()).await.unwrap();
     let refusal = async |host: u8| {
         let refused = async || {
             Some(ask(host, "EXISTS other").await).filter(|reply| reply != "0").ok_or("it is answered")

@@ -34,8 +34,9 @@ const CLIENTS_PER_HOST: u8 = 2;
 const FLOWING: usize = 100;
 /// The duration of a calm period. It exceeds the proxy's deadline, so that a command that starves fails within it.
 const CALM: Duration = Duration::from_secs(12);
-/// The options that make the servers short of memory and of log, and moves last long enough to meet a fault.
-const TIGHT: [(&str, &str); 7] = [
+/// The options that make the servers short of memory and of log, many commands jobs, and moves last long enough to meet a fault.
+const TIGHT: [(&str, &str); 8] = [
+    ("MIRAFT_STORAGE_SHORT_WORK", "256"),
     ("MIRAFT_STORAGE_BLOCK_CACHE_BYTES", "1MiB"),
     ("MIRAFT_STORAGE_DELTA_BYTES", "1MiB"),
     ("MIRAFT_STORAGE_CHECKPOINT_LOG_BYTES", "4MiB"),
@@ -127,6 +128,7 @@ async fn the_guarantees_hold_with_everything_on() {
         let (.., searches, seen) = tokio::join!(
             faults,
             workload.follow_chain(),
+            join_all(ALL.map(|host| workload.send_heavy(host, Rng::new(seed, &format!("heavy {host}"))))),
             changes::client(workload),
             pipelines::clients(workload, seed),
             search::client(workload, Rng::new(seed, "search")),

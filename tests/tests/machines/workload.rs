@@ -8,7 +8,7 @@ use std::{
 };
 
 use miraft_tests::{
-    chain,
+    chain, heavy,
     resp::{Connection, Value, encode, run},
     rng::Rng,
 };
@@ -24,6 +24,9 @@ use crate::{
 const PAUSE: Duration = Duration::from_millis(10);
 /// The pause between two scripts that stop whole groups.
 const CHAIN_PAUSE: Duration = Duration::from_secs(1);
+/// The members that a long command adds to a set, and the pause between two commands on that.
+const HEAVY_MEMBERS: usize = 1000;
+const HEAVY_PAUSE: Duration = Duration::from_millis(200);
 /// The time to live of the lock and the lease in seconds, which no run reaches.
 const TTL_S: &str = "86400";
 /// The error codes that promise that nothing was executed.
@@ -91,6 +94,20 @@ impl Workload {
             sleep(CHAIN_PAUSE).await;
         }
         assert!(followed > 0, "no script has reached the end of the chain");
+    }
+
+    /// Sends long commands to `host` until the workload is over. Panics if it sees their sets in a wrong state.
+    pub async fn send_heavy(&self, host: u8, mut rng: Rng) {
+        let mut sets = heavy::Client::new("heavy", &host.to_string(), HEAVY_MEMBERS);
+        while !self.is_over.get() {
+            if let Ok(mut connection) = connect(host).await
+                && let Ok(replies) = self.progress.pipeline(&mut connection, &sets.next(&mut rng)).await
+            {
+                sets.check(&replies).unwrap();
+            }
+            sleep(HEAVY_PAUSE).await;
+        }
+        assert!(sets.checks > 0, "the sets were never read");
     }
 
     /// Sends the actions that `choose` returns, with true if they are to be a pipeline of scripts.

@@ -30,9 +30,9 @@ pub(super) use span::ScoreRange;
 
 use datatypes::number::parse_f64;
 use datatypes::{Event, Keyspace, ReadView, Record, Scored, SortedEdit, SortedSet, Type, WriteView};
-use resp::{Aggregate, Bulks, Protocol, Reply};
+use resp::{Aggregate, Protocol, Reply};
 
-use super::{Outcome, count, keyspace, reader, remove};
+use super::{Outcome, count, items::Items, keyspace, reader, remove};
 use crate::{CommandError, Cx};
 
 /// Returns the sorted set at `key`, or an empty one if the key is missing.
@@ -114,39 +114,32 @@ fn listed(elements: Vec<Scored>, with_scores: bool, cx: &Cx) -> Reply {
 }
 
 /// A builder for an array reply of sorted-set members, with or without their scores.
-enum Listing {
-    Members(Bulks),
-    WithScores(Bulks),
-    Pairs(Vec<Reply>),
+struct Listing {
+    items: Items,
+    /// The protocol in which the scores are shown; `None` without scores.
+    scores: Option<Protocol>,
 }
 
 impl Listing {
     fn new(with_scores: bool, cx: &Cx) -> Self {
-        match (with_scores, cx.protocol) {
-            (false, _) => Self::Members(Bulks::default()),
-            (true, Protocol::Resp2) => Self::WithScores(Bulks::default()),
-            (true, Protocol::Resp3) => Self::Pairs(Vec::new()),
-        }
+        Self { items: Items::new(cx), scores: with_scores.then_some(cx.protocol) }
     }
 
     fn push(&mut self, member: &[u8], score: f64) {
-        match self {
-            Self::Members(bulks) => bulks.push(member),
-            Self::WithScores(bulks) => {
-                bulks.push(member);
-                bulks.push_double(score);
+        match self.scores {
+            None => self.items.push_string(member),
+            Some(Protocol::Resp2) => {
+                self.items.push_string(member);
+                self.items.push_double(score);
             }
-            Self::Pairs(pairs) => {
-                pairs.push(Reply::Array(vec![Reply::bulk(member), Reply::Double(score)]));
+            Some(Protocol::Resp3) => {
+                self.items.push(Reply::Array(vec![Reply::bulk(member), Reply::Double(score)]))
             }
         }
     }
 
     fn into_reply(self) -> Reply {
-        match self {
-            Self::Members(bulks) | Self::WithScores(bulks) => Reply::Bulks(Aggregate::Array, bulks),
-            Self::Pairs(pairs) => Reply::Array(pairs),
-        }
+        self.items.into_reply(Aggregate::Array)
     }
 }
 

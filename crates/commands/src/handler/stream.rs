@@ -41,12 +41,15 @@ pub use trim::*;
 
 use bytes::Bytes;
 use datatypes::stream::{GroupEdit, References, Stream, StreamEdit, StreamEntry, StreamId};
-use datatypes::{Entry, Event, Keyspace, ReadView, Type, WriteView};
+use datatypes::{Entry, Event, Keyspace, Kv, ReadView, StoreError, Type, WriteView};
 use resp::Reply;
 
-use super::{typed_entry, typed_record};
+use super::{items::Items, typed_entry, typed_record};
 use crate::args::is;
 use crate::{CommandError, Cx};
+
+/// The most entries of a range that are read at once.
+const WINDOW_ENTRIES: usize = 1024;
 
 /// Returns the stream at `key`, or `None` if the key is missing.
 fn open(kv: &mut dyn ReadView, key: &[u8], cx: &Cx) -> Result<Option<Stream>, CommandError> {
@@ -180,6 +183,43 @@ fn show_entry(entry: StreamEntry) -> Reply {
     Reply::Array(vec![show_id(entry.id), Reply::Array(fields)])
 }
 
-fn show_entries(entries: Vec<StreamEntry>) -> Reply {
-    Reply::Array(entries.into_iter().map(show_entry).collect())
+/// A range of a stream's entries, which is read a window at a time so that a long one takes little memory.
+struct Windows<'a> {
+    stream: &'a Stream,
+    /// The first and the last id that are left; `None` at the end.
+    ids: Option<(StreamId, StreamId)>,
+    /// The most entries that are left.
+    count: usize,
+    is_backward: bool,
+}
+
+impl<'a> Windows<'a> {
+    /// Selects up to `count` entries after an id.
+    fn after(stream: &'a Stream, id: StreamId, count: usize) -> Self {
+        Self { stream, ids: id.next().map(|start| (start, StreamId::MAX)), count, is_backward: false }
+    }
+
+    fn next(&mut self, kv: &mut dyn Kv) -> Result<Option<Vec<StreamEntry>>, StoreError> {
+        let Some((start, end)) = self.ids.filter(|_| self.count > 0) else { return Ok(None) };
+        let wanted = self.count.min(WINDOW_ENTRIES);
+        let entries = match self.is_backward {
+            true => self.stream.range_back(kv, start, end, wanted)?,
+            false => self.stream.range(kv, start, end, wanted)?,
+        };
+        self.count -= entries.len();
+        self.ids =
+            entries.last().filter(|_| entries.len() == wanted).and_then(|last| match self.is_backward {
+                true => Some((start, last.id.previous()?)),
+                false => Some((last.id.next()?, end)),
+            });
+        Ok(Some(entries))
+    }
+
+    fn show(mut self, kv: &mut dyn Kv, cx: &Cx) -> Result<Items, StoreError> {
+        let mut shown = Items::new(cx);
+        while let Some(entries) = self.next(kv)? {
+            entries.into_iter().for_each(|entry| shown.push(show_entry(entry)));
+        }
+        Ok(shown)
+    }
 }

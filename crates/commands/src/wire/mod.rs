@@ -19,7 +19,7 @@ use datatypes::{database, varint};
 use resp::Protocol;
 use smallvec::SmallVec;
 
-pub use self::outcome::Outcome;
+pub use self::outcome::{LongReply, Outcome};
 use crate::{GroupCommand, Id, Spec, by_id};
 
 /// The flags of a command.
@@ -358,6 +358,11 @@ pub fn has_arguments(mut batch: &[u8], count: usize) -> bool {
         }
     }
     false
+}
+
+/// Returns the client of a batch's first command if that is not to be notified of its own writes, or else 0.
+pub fn first_writer(mut batch: &[u8]) -> u64 {
+    take_head(&mut batch).map_or(0, |(.., writer, _)| writer)
 }
 
 /// Takes the first command of a batch.

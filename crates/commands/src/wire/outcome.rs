@@ -7,6 +7,9 @@
 //!          | 03                             Cancelled
 //!          | 04                             Deferred
 //!          | 05 stamp:u64le RESP bytes      Stamped
+//!          | 06                             Cut
+//!          | 07                             Long
+//!          | 08 group:u64le id:u64le length:u64le   a [`LongReply`]
 //! ```
 //!
 //! A sender without [`FLAG_TAGGED`] gets the error `TRYAGAIN` in the place of `Moved`.
@@ -22,6 +25,31 @@ const CANCELLED: u8 = 3;
 const DEFERRED: u8 = 4;
 const STAMPED: u8 = 5;
 const CUT: u8 = 6;
+const LONG: u8 = 7;
+const LONG_REPLY: u8 = 8;
+
+/// The outcome of a job whose reply stays with its group, from which the proxy fetches it in pieces.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LongReply {
+    pub group: u64,
+    pub id: u64,
+    /// The bytes of the reply.
+    pub length: u64,
+}
+
+impl LongReply {
+    pub fn encode(self) -> Vec<u8> {
+        [&[LONG_REPLY][..], [self.group, self.id, self.length].map(u64::to_le_bytes).as_flattened()].concat()
+    }
+
+    /// Returns `None` for any other outcome.
+    #[inline]
+    pub fn decode(outcome: &[u8]) -> Option<Self> {
+        let &[group, id, length] = outcome.strip_prefix(&[LONG_REPLY])?.as_chunks().0 else { return None };
+        let [group, id, length] = [group, id, length].map(u64::from_le_bytes);
+        Some(Self { group, id, length })
+    }
+}
 
 /// The outcome of one command. Apart from [`Outcome::Reply`], no client sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +67,8 @@ pub enum Outcome {
     Deferred,
     /// The command changed nothing, because a batch without runs has ended before it. So have all later ones of the batch.
     Cut,
+    /// The command changed nothing, because it is long. It must come again alone, as a job.
+    Long,
     /// The reply to the first half of a double read, with the stamp for the second.
     Stamped { stamp: u64, reply: Bytes },
 }
@@ -63,6 +93,7 @@ impl Outcome {
             Self::Cancelled => out.push(CANCELLED),
             Self::Deferred => out.push(DEFERRED),
             Self::Cut => out.push(CUT),
+            Self::Long => out.push(LONG),
             Self::Stamped { stamp, reply } => {
                 out.push(STAMPED);
                 out.extend_from_slice(&stamp.to_le_bytes());
@@ -90,6 +121,7 @@ impl Outcome {
     pub fn of_run(bytes: &Bytes) -> Option<Self> {
         match bytes.split_first()? {
             (&DEFERRED, _) => Some(Self::Deferred),
+            (&LONG, _) => Some(Self::Long),
             (&STAMPED, rest) => {
                 let (stamp, reply) = rest.split_first_chunk()?;
                 Some(Self::Stamped { stamp: u64::from_le_bytes(*stamp), reply: bytes.slice_ref(reply) })

@@ -75,7 +75,6 @@ impl Leaf {
     }
 }
 
-/// Decodes a leaf from the key and value of its stored part.
 /// Decodes a stored leaf, whose key ends with the complement of its first id.
 fn decode_stored(complement: StreamId, value: &[u8]) -> Result<Leaf, StoreError> {
     let mut source = Source::new(value);

@@ -62,13 +62,11 @@ impl Capacity {
 struct Pair<S> {
     reads: OpenBatch<S>,
     writes: OpenBatch<S>,
-    /// True if the pair is for one command that [goes alone](Entry::is_alone).
-    is_alone: bool,
 }
 
 impl<S: Recipient> Pair<S> {
     fn of_reads(reads: OpenBatch<S>) -> Self {
-        Self { reads, writes: OpenBatch::default(), is_alone: false }
+        Self { reads, writes: OpenBatch::default() }
     }
 
     fn is_empty(&self) -> bool {
@@ -81,7 +79,7 @@ impl<S: Recipient> Pair<S> {
 
     /// Returns true if the pair takes no further command.
     fn is_full(&self, batch_bytes_max: usize) -> bool {
-        self.is_alone || self.reads.bytes.len().max(self.writes.bytes.len()) >= batch_bytes_max
+        self.reads.bytes.len().max(self.writes.bytes.len()) >= batch_bytes_max
     }
 }
 
@@ -180,12 +178,12 @@ impl<S: Recipient> Backlog<S> {
     /// Appends a command to the last batch of this kind, as part of the tail. Returns the command's weight.
     fn append(&mut self, client: ClientId, kind: BatchKind, entry: Entry<S>, payload: &Payload<'_>) -> usize {
         let is_closed = |pair: &Pair<S>| match entry.mark {
-            Mark::None => entry.is_alone || pair.is_full(self.batch_bytes_max) || pair.has_runs(),
+            Mark::None => pair.is_full(self.batch_bytes_max) || pair.has_runs(),
             Mark::Begins => pair.is_full(self.batch_bytes_max) || !pair.has_runs(),
             Mark::Follows => false,
         };
         if self.pairs.back().is_none_or(is_closed) {
-            self.pairs.push_back(Pair { is_alone: entry.is_alone, ..Pair::of_reads(OpenBatch::default()) });
+            self.pairs.push_back(Pair::of_reads(OpenBatch::default()));
         }
         let pair = self.pairs.back_mut().expect("a pair was just added if there was none");
         let (batch, capacity) = match kind {

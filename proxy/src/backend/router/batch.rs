@@ -18,10 +18,21 @@ const SINGLE_BYTES_MAX: usize = 256;
 /// The place of a command in its run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mark {
-    /// The command was submitted while there was only one group, and is in no run.
+    /// The command is in no run, because its worker did not need runs when it was submitted.
     None,
     Begins,
     Follows,
+}
+
+/// The way in which a leader executes a command (ADR 112).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// The leader's thread executes the command, unless it proves to be long.
+    Usual,
+    /// The command is long, and alone in its batch. Its reply may come in pieces if its recipient `takes_pieces`.
+    Job { takes_pieces: bool },
+    /// The leader's thread executes the command however long it takes, because no job can.
+    Inline,
 }
 
 /// The bookkeeping for one command in a batch.
@@ -36,8 +47,7 @@ pub(super) struct Entry<S> {
     pub announced: bool,
     /// True if the command's route has lost slots since it was queued, so that the group must check its keys.
     pub is_outdated: bool,
-    /// True if the command has given way to the others of its batch, and now gets a batch of its own.
-    pub is_alone: bool,
+    pub pace: Pace,
     pub mark: Mark,
     /// The client's own promise across groups; `None` if that of the cluster applies.
     pub promise: Option<AcrossGroups>,
@@ -53,7 +63,7 @@ impl<S> Entry<S> {
             write,
             announced,
             is_outdated: false,
-            is_alone: false,
+            pace: Pace::Usual,
             mark: Mark::None,
             promise,
             deadline_ms,
@@ -62,18 +72,8 @@ impl<S> Entry<S> {
 
     /// Returns a new entry for the same command, with another destination of the reply.
     pub fn with<T>(&self, sink: Option<T>) -> Entry<T> {
-        let Self { target, write, announced, mark, promise, deadline_ms, .. } = *self;
-        Entry {
-            sink,
-            target,
-            write,
-            announced,
-            is_outdated: false,
-            is_alone: false,
-            mark,
-            promise,
-            deadline_ms,
-        }
+        let Self { target, write, announced, pace, mark, promise, deadline_ms, .. } = *self;
+        Entry { sink, target, write, announced, is_outdated: false, pace, mark, promise, deadline_ms }
     }
 
     pub fn map<T>(mut self, convert: impl FnOnce(S) -> T) -> Entry<T> {
@@ -165,13 +165,15 @@ impl<S, B: AsRef<[u8]>> Commands<S, B> {
         self.entries.get(at)?.sink.as_ref().map(Recipient::client)
     }
 
-    /// Returns true if several clients wait for the commands.
-    pub fn is_shared(&self) -> bool
-    where
-        S: Recipient,
-    {
-        let mut clients = self.recipients().map(Recipient::client);
-        clients.next().is_some_and(|first| clients.any(|client| client != first))
+    /// Returns the pace of the batch, which is the usual one unless a command of a run has another.
+    pub fn pace(&self) -> Pace {
+        let mut paces =
+            self.entries.iter().take_while(|entry| entry.mark != Mark::None).map(|entry| entry.pace);
+        paces.find(|pace| *pace != Pace::Usual).unwrap_or(Pace::Usual)
+    }
+
+    pub fn is_job(&self) -> bool {
+        matches!(self.entries.first().map(|entry| entry.pace), Some(Pace::Job { .. }))
     }
 
     /// Returns for each command whether it is short, and the only one of its client. Such reads share a batch even while the

@@ -28,6 +28,10 @@ impl Carriers {
         self.0.values().flat_map(|pool| pool.idle.iter().chain(&pool.busy)).copied()
     }
 
+    pub fn all_busy(&self) -> impl Iterator<Item = usize> {
+        self.0.values().flat_map(|pool| &pool.busy).copied()
+    }
+
     pub fn busy(&self, group: GroupId) -> impl Iterator<Item = usize> {
         self.0.get(&group).into_iter().flat_map(|pool| &pool.busy).copied()
     }

@@ -9,8 +9,8 @@
 //! attempt can still be executed.
 //!
 //! Order: the commands of one connection for one route take effect in the order of submission (ADR 65). The `backlog`
-//! keeps that order across retries, and `placement` across changes of the routes. With several groups, the [`Sequencer`]
-//! in front of the router keeps it instead.
+//! keeps that order across retries, and `placement` across changes of the routes. With several groups, and beside
+//! long commands, the [`Sequencer`] in front of the router keeps it instead.
 
 mod activity;
 mod backlog;
@@ -19,6 +19,7 @@ mod busy;
 mod carriers;
 mod contact;
 mod deadlines;
+mod jobs;
 mod legs;
 mod limits;
 mod placement;
@@ -93,6 +94,16 @@ pub trait Recipient {
     fn takes_busy(&self) -> bool {
         true
     }
+
+    /// Returns true if the reply may come in pieces.
+    fn takes_pieces(&self) -> bool {
+        false
+    }
+
+    /// Returns true if the client will not read the reply.
+    fn is_gone(&self) -> bool {
+        false
+    }
 }
 
 /// The actions that the router's caller must carry out after an event.
@@ -157,8 +168,10 @@ pub struct BatchRouter<S> {
     held: BTreeMap<ClientId, Held<S>>,
     carriers: Carriers,
     legs: Legs,
-    /// The promise across groups, if commands must be sent in runs.
+    /// The promise across groups, if there are several.
     across_groups: Option<AcrossGroups>,
+    /// The time until which even the commands for a single group are sent in runs.
+    runs_until_ms: Option<u64>,
     /// The commands from before there were runs that the sequencer must take over, with their encodings.
     unmarked: Vec<(Entry<S>, Vec<u8>)>,
     /// True if a held client or a carrier has been released since the sequencer last looked.
@@ -193,6 +206,7 @@ impl<S: Recipient> BatchRouter<S> {
             carriers: Carriers::default(),
             legs: Legs::default(),
             across_groups: None,
+            runs_until_ms: None,
             unmarked: Vec::new(),
             has_released: false,
             held_up_until_ms: 0,
@@ -254,7 +268,7 @@ impl<S: Recipient> BatchRouter<S> {
 
     /// Appends a command to the queue that `place` chooses, or fails it.
     fn dispatch(&mut self, now_ms: u64, entry: Entry<S>, payload: &Payload<'_>) {
-        if let (Some(_), Payload::Encoded(encoded)) = (self.across_groups, payload) {
+        if let (true, Payload::Encoded(encoded)) = (self.has_runs(), payload) {
             return self.unmarked.push((entry, encoded.to_vec()));
         }
         let reachable =
@@ -371,6 +385,7 @@ impl<S: Recipient> BatchRouter<S> {
 
     /// Expires deadlines and ends backoff delays. Call this at the time that `next_timer_ms` returns.
     pub fn tick(&mut self, now_ms: u64) {
+        self.end_runs_if_due(now_ms);
         for at in 0..self.queues.len() {
             let queue = &mut self.queues[at];
             if queue.is_idle() {

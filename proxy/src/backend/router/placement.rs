@@ -80,7 +80,8 @@ impl<S: Recipient> BatchRouter<S> {
         let state = &self.routes.state;
         // The tests of the router alone have no sequencer, and so use a format without runs.
         let across_groups = state.across_groups().filter(|_| state.allows(topology::Feature::Loans));
-        let had_runs = std::mem::replace(&mut self.across_groups, across_groups).is_some();
+        let had_runs = self.has_runs();
+        self.across_groups = across_groups;
         self.hold_clients(&old, !had_runs && self.across_groups.is_some());
         for at in 0..self.queues.len() {
             self.queues[at].fit_to(&self.routes, &self.limits);
@@ -123,7 +124,7 @@ impl<S: Recipient> BatchRouter<S> {
 
     /// Holds back the further commands of each client that has commands on a route that has lost slots, or on any route
     /// if runs begin.
-    fn hold_clients(&mut self, old: &Routes, runs_begin: bool) {
+    pub(super) fn hold_clients(&mut self, old: &Routes, runs_begin: bool) {
         let lost = old.moved_slots(&self.routes);
 
         for (at, queue) in self.queues.iter_mut().enumerate().filter(|(_, q)| !q.is_idle()) {

@@ -18,7 +18,7 @@ use super::{
     BatchId, Limits, Recipient, Seq, SessionId,
     activity::Activity,
     backlog::{Backlog, BatchKind},
-    batch::{Attempt, ClosedBatch, Mark, OpenBatch, Withdrawal},
+    batch::{Attempt, ClosedBatch, Mark, OpenBatch, Pace, Withdrawal},
     limits::write_bytes_max,
 };
 use crate::{
@@ -370,6 +370,7 @@ impl<S: Recipient> Queue<S> {
         let deadline_ms = batch.commands.deadline_min_ms.max(self.activity.deadline_min_ms());
         let wait_ms = deadline_ms.saturating_sub(message.now_ms + margin_ms).max(1);
         let takes_busy = !is_in_doubt && !batch.outwaits_script && !commands.is_empty() && self.leg.is_none();
+        let pace = batch.commands.pace();
         message.bytes += commands.len();
         message.batches.push(Batch {
             group: self.group.0,
@@ -387,7 +388,9 @@ impl<S: Recipient> Queue<S> {
             takes_early_replies: true,
             are_independent,
             busy_after_ms: if takes_busy { message.busy_after_ms } else { 0 },
-            is_shared: batch.commands.is_shared(),
+            defers_long: pace == Pace::Usual && self.leg.is_none(),
+            is_job: matches!(pace, Pace::Job { .. }),
+            takes_pieces: pace == Pace::Job { takes_pieces: true },
             leg: self.leg.clone(),
             queue_wait_ms: if is_carrier && !commands.is_empty() { wait_ms } else { 0 },
             commands,

@@ -4,7 +4,7 @@
 use std::{ops::Range, sync::atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
-use commands::wire::{self, Outcome};
+use commands::wire::{self, LongReply, Outcome};
 use foldhash::HashSet;
 use proto::{
     v1::{Aside, BatchReply, CallCount, DeniedCall, Refusal},
@@ -89,7 +89,10 @@ impl<S: Recipient> BatchRouter<S> {
             let to = if more || is_cut { all.min(from + count(&replies)) } else { all };
             attempt.tracked_reads = self.report_tracked_reads(&commands, from..to, reads);
         }
-        add_executions(&mut commands, from, aside.as_ref(), times.map_or(0, |times| times.execution_us));
+        // A job takes no time from the leader, and so must keep nobody at a gate.
+        if !commands.is_job() {
+            add_executions(&mut commands, from, aside.as_ref(), times.map_or(0, |times| times.execution_us));
+        }
         self.report_side_effects(&commands, aside);
         if self.is_slow(now_ms, commands.deadline_min_ms) {
             let led_for_us = self.led_for_us(now_ms, at);
@@ -112,7 +115,8 @@ impl<S: Recipient> BatchRouter<S> {
             unanswered[position].attempt = attempt;
         } else if is_cut {
             unanswered[position].commands = commands;
-            self.queues[at].was_cut(position, attempt.answered);
+            self.queues[at].was_cut(position);
+            self.need_runs(now_ms);
         } else {
             unanswered.remove(position);
             self.queued_bytes -= commands.weight();
@@ -287,21 +291,23 @@ fn add_executions<S: Recipient>(
 
 /// Reports the commands of a batch, from index `from` on, whose replies are large for their recipients.
 fn report_large<S: Recipient>(commands: &ClosedCommands<S>, from: usize, mut replies: &[u8]) {
-    if !commands
-        .entries
-        .iter()
-        .skip(from)
-        .flat_map(|entry| &entry.sink)
-        .any(|sink| sink.is_large(replies.len()))
+    if !commands.is_job()
+        && !commands
+            .entries
+            .iter()
+            .skip(from)
+            .flat_map(|entry| &entry.sink)
+            .any(|sink| sink.is_large(replies.len()))
     {
         return;
     }
     for (at, entry) in commands.entries.iter().enumerate().skip(from) {
         let Ok(reply) = wire::take_bytes(&mut replies) else { return };
+        let bytes = LongReply::decode(reply).map_or(reply.len(), |long| long.length as usize);
         entry
             .sink
             .iter()
-            .filter(|sink| sink.is_large(reply.len()))
+            .filter(|sink| sink.is_large(bytes))
             .for_each(|sink| sink.report_slow(commands.encoded(at)));
     }
 }

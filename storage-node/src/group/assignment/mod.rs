@@ -37,6 +37,25 @@ pub struct InForce<'a> {
     pub namespaces_version: u64,
 }
 
+/// A copy of the slots and namespace rules that were in force at some time.
+pub struct InForceCopy {
+    slots: SlotSet,
+    slots_version: u64,
+    namespaces: Namespaces,
+    namespaces_version: u64,
+}
+
+impl InForceCopy {
+    pub fn of(InForce { slots, slots_version, namespaces, namespaces_version }: InForce<'_>) -> Self {
+        Self { slots: slots.clone(), slots_version, namespaces: namespaces.clone(), namespaces_version }
+    }
+
+    pub fn get(&self) -> InForce<'_> {
+        let Self { slots, slots_version, namespaces, namespaces_version } = self;
+        InForce { slots, slots_version: *slots_version, namespaces, namespaces_version: *namespaces_version }
+    }
+}
+
 /// The leader's progress in writing meta's assignment into the log.
 #[derive(Default)]
 pub struct Assignment {

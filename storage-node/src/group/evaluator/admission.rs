@@ -68,7 +68,7 @@ impl Evaluator {
         let session = incoming.batch.session;
         let seq = incoming.batch.seq;
         if seq == 0 {
-            if self.postpones_kill(&incoming) {
+            if self.answer_for_job(&incoming) || self.postpones_kill(&incoming) {
                 return;
             }
             // Never refuse a batch that is partly answered, because the proxy would resend it from its first

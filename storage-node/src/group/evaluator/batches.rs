@@ -3,7 +3,7 @@
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bytes::Bytes;
-use commands::{Id, wire};
+use commands::wire::{self, Outcome};
 use planted::Bug;
 use proto::v1::{Aside, Batch, Refusal};
 use tokio::time::Instant;
@@ -100,9 +100,13 @@ impl Evaluator {
     /// Executes an admitted batch for one time slice, and then suspends it or handles its result.
     pub(super) fn evaluate(&mut self, state: &GroupState, mut incoming: Incoming) {
         let (_, begun_at) = incoming.stopwatch.lap(Lap::Queue);
-        if incoming.batch.seq == 0 && wire::first_id(&incoming.batch.commands) == Some(Id::SearchLong as u16)
-        {
-            return self.hand_to_reader(state, incoming);
+        if !self.jobs.is_empty() {
+            let Some(other) = self.meet_job(incoming) else { return };
+            incoming = other;
+        }
+        if incoming.batch.is_job && !incoming.batch.commands.is_empty() {
+            let Some(declined) = self.begin_job(state, incoming) else { return };
+            incoming = declined;
         }
         let batch = &incoming.batch;
         let rules = incoming.mode.rules();
@@ -210,7 +214,12 @@ impl Evaluator {
         }
         // A part of a batch's reply must not overtake the earlier parts.
         let mut due = seen.max(incoming.due);
+        let is_cut = batch.seq > 0 && Outcome::are_cut(&replies);
+        if is_cut {
+            self.session_seqs.cut(batch.session, batch.seq);
+        }
         let is_unlogged = may_skip_log
+            && !is_cut
             && replies.len() <= REPLY_BYTES_MAX
             && side_effects.as_ref().is_none_or(|it| it.published.is_empty());
         if batch.seq > 0 && !is_unlogged {
@@ -285,6 +294,7 @@ impl Evaluator {
         let (held, ended) = incoming.stopwatch.lap(Lap::Execution);
         self.long_command.iter().for_each(|&earlier| incoming.stopwatch.blame(earlier, false));
         if held >= LONG
+            && !incoming.batch.is_job
             && let Some(Ok(command)) = wire::commands(&incoming.batch.commands).nth(slowest as usize)
         {
             let own = LongCommand { id: command.id, held, ended };
@@ -301,7 +311,7 @@ impl Evaluator {
     }
 
     /// Refuses a batch that was admitted but not executed, and frees its sequence number.
-    fn refuse_admitted(&mut self, state: &GroupState, incoming: &Incoming, refusal: Refusal) {
+    pub(super) fn refuse_admitted(&mut self, state: &GroupState, incoming: &Incoming, refusal: Refusal) {
         let Batch { id, session, seq, .. } = incoming.batch;
         if seq > 0 {
             self.session_seqs.set(session, seq - 1);

@@ -53,7 +53,7 @@ impl Evaluator {
     /// Adds the next slice to the pending entry.
     pub(super) fn convert(&mut self) {
         // A booking has read no record, so its keys may be converted.
-        let has_lent = self.pending.loans().lender().loans().next().is_some();
+        let has_lent = self.pending.loans().lender().loans().next().is_some() || self.jobs.has_writes();
         if !self.is_converting() || !self.state().has_room() || self.hold.is_some() || has_lent {
             return;
         }

@@ -97,6 +97,7 @@ fn is_short_read(batch: &Batch) -> bool {
     let mut commands = wire::commands(&batch.commands);
     batch.seq == 0
         && batch.queue_wait_ms == 0
+        && !batch.is_job
         && batch.commands.len() <= BYTES_MAX
         && commands.by_ref().take(COMMANDS_MAX).all(|command| command.is_ok_and(is_short))
         && commands.next().is_none()

@@ -52,7 +52,9 @@ impl Evaluator {
         let Some(hold) = self.hold.as_mut().filter(|_| self.proposals.is_empty()) else { return };
         // The state of the lender might lack a write that this group has committed.
         let loans = self.pending.loans();
-        if !hold.yields && (loans.home().has_returns() || loans.has_open_verdicts()) {
+        if !hold.yields
+            && (loans.home().has_returns() || loans.has_open_verdicts() || self.jobs.has_stored_changes())
+        {
             self.hold = None;
             return;
         }

@@ -41,13 +41,14 @@ impl Evaluator {
             && self.indexing_paused_until.is_none_or(|until| until <= Instant::now())
             && !self.shared.node.disk_space.is_used_up()
             && !self.executor.room.is_last
+            && !self.pending.holds().has_exclusive()
             && !self.shared.must_stop()
     }
 
-    /// Returns true if batches must wait until the marks are worked off, or until that is applied for a reader.
+    /// Returns true if batches must wait until the marks are worked off.
     #[inline]
     pub(super) fn has_marks(&self) -> bool {
-        self.pending.indexing().has_marks && self.is_indexing() || self.waiting_readers.holds_batches()
+        self.pending.indexing().has_marks && self.is_indexing()
     }
 
     /// Adds the next slice to the pending entry.

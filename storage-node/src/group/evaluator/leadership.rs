@@ -56,6 +56,9 @@ impl Evaluator {
         self.proposals.refuse_held(hint);
         self.table.refuse(&Wait::BEHIND_SCRIPT, hint, 0);
         self.shared.stats.runs_in_wait_queue.store(0, Relaxed);
+        self.shared.stats.jobs.store(0, Relaxed);
+        // The next leader takes over the replies in the log.
+        self.shared.long_replies.take_stored(Duration::ZERO);
         self.stop_tracking();
         for Served { sink, id, .. } in self.executor.take_served() {
             sink.push(refused(id, refusal, hint, 0));
@@ -114,6 +117,7 @@ impl Evaluator {
             let leader = *leader;
             self.serving_since = Instant::now();
             let Ok(()) = self.load_loans(&state) else { return state.note_disk_failure() };
+            let Ok(()) = self.recover_jobs(&state) else { return self.step_down() };
             self.executor.slot_states = slot_states;
             state.sessions.cut_batches().for_each(|(session, seq)| self.session_seqs.cut(session, seq));
             tracing::info!(group = shared.group.0, term = leader.term, "this replica now leads its group");
@@ -141,7 +145,10 @@ impl Evaluator {
     /// Returns true if the batches in the backlog may read, confirming leadership first if necessary.
     pub(super) async fn may_read(&mut self) -> bool {
         // A write batch needs no confirmation: its replies wait for its commit, which proves leadership.
-        let only_writes = self.table.all(&Wait::UNADMITTED).all(|incoming| incoming.batch.seq > 0);
+        let only_writes = self.table.all(&Wait::UNADMITTED).all(|incoming| {
+            incoming.batch.seq > 0
+                || incoming.batch.is_job && self.shared.settings.planted.has(Bug::SnapshotWithoutLease)
+        });
         only_writes || self.leads_now().await
     }
 

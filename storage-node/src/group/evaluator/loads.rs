@@ -93,13 +93,16 @@ impl Evaluator {
         let state = shared.state.lock();
         let before = self.assignment.in_force(&state.applied).slots.clone();
         let loans = self.pending.loans();
-        let has_lent = loans.lender().has_loans();
-        let has_returns =
-            loans.home().has_returns() || loans.home().has_changes() || loans.has_open_verdicts();
+        let has_lent = loans.lender().has_loans() || self.jobs.has_writes();
+        let has_stored_changes = self.jobs.has_stored_changes();
+        let has_returns = loans.home().has_returns()
+            || loans.home().has_changes()
+            || loans.has_open_verdicts()
+            || has_stored_changes;
         let is_importing = self.pending.import_phase() != ImportPhase::NoImport || self.pending.is_fenced();
         let is_read_only = self.pending.is_read_only();
         let journal = (self.pending.journal().head.clock, self.pending.journal().head.change_stream_bytes);
-        let mut loans = OpenLoans { has_lent, has_returns, ..OpenLoans::default() };
+        let mut loans = OpenLoans { has_lent, has_returns, has_stored_changes, ..OpenLoans::default() };
         let mut forgotten_replies = Vec::new();
         let written = self.pending.write(&state, Cause::Load, |view| {
             let mut target = LoadTarget {
@@ -133,7 +136,13 @@ impl Evaluator {
             ))
         });
         self.pending.loans().pause(loans.ends_lending, loans.ends_returns, tokio::time::Instant::now());
+        if loans.ends_lending {
+            self.restart_jobs(|job| job.writes);
+        }
         let (slots, time_ms, search, journal_event, marker, record) = written?;
+        if !forgotten_replies.is_empty() {
+            self.remove_stored_replies(std::time::Duration::ZERO);
+        }
         let earlier = std::mem::replace(&mut self.executor.slot_states, SlotStates::marked(&marker));
         let (journal, effects) = self.pending.journal_and_effects();
         forgotten_replies.into_iter().for_each(|(session, seq)| effects.forget_replies(session, seq));
@@ -159,7 +168,7 @@ impl Evaluator {
         }
         if slots != before {
             self.pending.read_stamps().note_all();
-            self.pending.indexing_mut().written_by = self.pending.entry_seq();
+
             self.assignment.propose_slots(record.started, slots, &state.applied, &mut self.pending);
         }
         let is_same_stage = self.move_stage == (record.started, record.stage);

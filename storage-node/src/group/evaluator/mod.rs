@@ -24,6 +24,9 @@ mod expiry;
 mod hold;
 mod idle_sessions;
 mod indexing;
+mod job_entries;
+mod job_ticks;
+mod jobs;
 mod leadership;
 mod loads;
 mod loan_messages;
@@ -31,7 +34,7 @@ mod notifications;
 mod parked;
 mod progress;
 mod proposals;
-mod readers;
+
 mod room;
 mod script_notices;
 mod suspended;
@@ -59,6 +62,7 @@ use self::{
     expiry::ExpirySchedule,
     hold::Hold,
     idle_sessions::IdleSessions,
+    jobs::Jobs,
     loads::HeldAnswer,
     loan_messages::LoanMessages,
     parked::Parked,
@@ -108,7 +112,7 @@ pub struct Evaluator {
     progress: Progress,
     parked: Parked,
     suspended: Option<Suspended>,
-    script_gave_way_at: Option<Instant>,
+    jobs: Jobs,
     /// The command that has recently held the group for the longest time.
     long_command: Option<LongCommand>,
     session_seqs: SessionSeqs,
@@ -134,7 +138,7 @@ pub struct Evaluator {
     conversion: Conversion,
     /// The end of the pause after a slice of indexing has failed.
     indexing_paused_until: Option<Instant>,
-    waiting_readers: readers::HeldQueries,
+
     idle_sessions: IdleSessions,
 }
 
@@ -153,7 +157,7 @@ impl Evaluator {
             progress: Progress::new(Instant::now()),
             parked: Parked::default(),
             suspended: None,
-            script_gave_way_at: None,
+            jobs: Jobs::default(),
             long_command: None,
             session_seqs: SessionSeqs::default(),
             unlogged: Default::default(),
@@ -172,7 +176,7 @@ impl Evaluator {
             expiry: ExpirySchedule::default(),
             conversion: Conversion::default(),
             indexing_paused_until: None,
-            waiting_readers: Default::default(),
+
             idle_sessions: IdleSessions::new(shared.settings.session_idle),
             shared,
             raft,
@@ -221,6 +225,7 @@ impl Evaluator {
                 }
                 Event::Request(Request::Hold(request)) => self.begin_hold(request),
                 Event::Request(Request::Load(request)) => self.load(request).await,
+                Event::Request(Request::Jobs) => self.jobs.is_due = !self.jobs.is_empty(),
                 Event::Work | Event::Request(Request::LoanMessages | Request::Messages) => {}
                 Event::Tick => {
                     self.on_tick();
@@ -261,7 +266,7 @@ impl Evaluator {
             () = self.shared.applied.notified(), if matches!(self.leadership, Leadership::CatchingUp(_)) => Event::Applied,
             () = may_propose, if rest.awaits_commit_delay => Event::Work,
             () = self.parked.fetched.notified(), if !self.parked.is_empty() => Event::Work,
-            () = throttle(), if rest.polls_streams => Event::Work,
+            () = throttle(), if rest.polls => Event::Request(Request::Jobs),
             () = yield_between_slices(), if rest.only_yields => Event::Work,
         }
     }
@@ -287,6 +292,8 @@ impl Evaluator {
             entries_in_flight: self.proposals.len(),
             is_indexing: self.is_indexing(),
             has_marks: self.has_marks(),
+            has_due_job: self.jobs.is_due,
+            has_throttled_job: self.jobs.is_throttled,
             is_expiry_overdue: self.expiry.is_overdue(&self.pending),
             has_maxmemory: matches!(&self.leadership, Leadership::Serving(_, facts) if facts.settings.maxmemory > 0),
         }
@@ -300,12 +307,13 @@ impl Evaluator {
     async fn work(&mut self) {
         self.answer_hold();
         self.answer_loads();
-        self.release_readers();
+
         let mut last = None;
         while let Some(action) = self.state().next(last) {
             match action {
                 Action::Resume => self.resume().await,
                 Action::Index => self.index(),
+                Action::Jobs => self.advance_jobs(),
                 Action::Loans | Action::NewLoans => self.advance_wait_queue().await,
                 Action::Batches => self.evaluate_backlog().await,
                 Action::Expire => self.expire_keys(),
@@ -315,6 +323,7 @@ impl Evaluator {
             }
             last = Some(action);
         }
+        self.supply_jobs();
         self.count_entries();
         assert_eq!(
             self.suspended.is_some(),
@@ -381,6 +390,8 @@ impl Evaluator {
         entry.held.iter().for_each(|reply| self.session_seqs.forget_if_committed(reply.session, reply.seq));
         self.send_settled(entry);
         self.on_assignment_settled(entry_seq);
+        self.jobs.is_due = !self.jobs.is_empty();
+        self.supply_jobs();
     }
 }
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use commands::wire;
+use commands::wire::{self, Outcome};
 use foldhash::fast::FixedState;
 use proto::v1::EarlyReplies;
 use tokio::{sync::Notify, time::Instant};
@@ -186,7 +186,10 @@ impl Evaluator {
         let mut rest = &all[..];
         for (at, reply) in std::iter::from_fn(|| wire::take_bytes(&mut rest).ok()).enumerate() {
             let wait = waits.binary_search_by_key(&(at as u64), |&(at, _)| at);
-            if are_warm[at] && wait.ok().is_none_or(|found| self.proposals.is_settled(waits[found].1)) {
+            if are_warm[at]
+                && !Outcome::is_cut(reply)
+                && wait.ok().is_none_or(|found| self.proposals.is_settled(waits[found].1))
+            {
                 incoming.ahead[at] = Some(all.slice_ref(reply));
                 wire::put_bytes(&mut replies, reply);
                 commands.push(at as u32);
@@ -204,6 +207,7 @@ impl Evaluator {
         let commands = &incoming.batch.commands;
         let has_many_args = || wire::has_arguments(commands, MANY_ARGS);
         !incoming.is_urgent()
+            && !incoming.batch.is_job
             && (self.uses_disk()
                 || commands.len() >= MANY_ARGS_BYTES && incoming.batch.seq == 0 && has_many_args())
     }

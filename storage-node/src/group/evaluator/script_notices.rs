@@ -102,7 +102,8 @@ impl Evaluator {
             }
             self.refuse_runs_behind_script(sessions, Duration::from_millis(ran_ms), function);
         }
-        let running = RunningScript { group: self.shared.group.0, ran_ms, function, over, own: None };
+        let running =
+            RunningScript { group: self.shared.group.0, ran_ms, function, over, ..RunningScript::default() };
         sinks.iter().for_each(|sink| sink.push_running(running.clone()));
     }
 }

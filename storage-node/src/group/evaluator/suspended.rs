@@ -3,24 +3,24 @@
 //! Until the batch ends, the group evaluates no other batch and proposes only the effects collected before
 //! it. The node's other tasks run between slices. Proxies whose batches wait behind a script are notified
 //! that it is running, and may kill it. So are those that probe the leader, and batches are refused once their clients are due BUSY.
-//! A long script gives way to the other clients of its own batch, and comes back in a batch without them.
+//! A long command is suspended only if it cannot be a job.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use commands::{
     Id,
-    wire::{self, FLAG_RESP3, Outcome},
+    wire::{self, FLAG_RESP3},
 };
 use proto::v1::{BatchReply, OwnScript, Refusal, RunningScript};
 use resp::{Protocol, Reply};
 use tokio::time::{Duration, Instant};
-use topology::{Feature, GroupId};
+use topology::GroupId;
 
 use super::{Evaluator, Leadership};
 use crate::group::{
     EntrySeq,
-    execution::{Executed, Execution, SuspendedBatch, scripts::Scripts},
-    queues::{Incoming, Mode, ReplyQueue, add_sink},
+    execution::{Executed, SuspendedBatch, scripts::Scripts},
+    queues::{Incoming, ReplyQueue, add_sink},
     schedule::Wait,
     view::BatchStart,
 };
@@ -36,9 +36,7 @@ const NOTIFY_EVERY: Duration = Duration::from_millis(250);
 const HELD_UP_FOR: Duration = Duration::from_millis(50);
 /// The age from which a script counts as running although it is between two attempts.
 const RUNNING_AFTER: Duration = Duration::from_millis(250);
-/// The time for which a script may hold up the other clients of its batch.
-const GIVES_WAY_AFTER: Duration = Duration::from_millis(100);
-/// The time within which a script that has given way is expected back.
+/// The time within which a script that has proved to be long is expected back as a job.
 const RETURNS_WITHIN: Duration = Duration::from_millis(500);
 const BETWEEN_ATTEMPTS: &str = "TRYAGAIN A script is waiting for its next attempt, such as for keys of other groups: kill it again once it runs";
 
@@ -80,6 +78,7 @@ impl Suspended {
                 function: script.is_function,
                 over: running.is_none(),
                 own,
+                is_job: false,
             });
         }
     }
@@ -90,14 +89,16 @@ impl Suspended {
         let Some(script) = self.batch.script() else { return };
         let reply = match command.args.first() {
             Some(kind) if command.id == Id::StopScript as u16 => script.kill(*kind == b"function"),
-            _ => scripts.stats(script),
+            _ => scripts.stats(script.shown()),
         };
-        let is_resp3 = command.flags & FLAG_RESP3 != 0;
-        respond(incoming, &reply, if is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
+        respond_to_urgent(incoming, &reply);
     }
 }
 
-fn respond(incoming: &Incoming, reply: &Reply, protocol: Protocol) {
+pub(super) fn respond_to_urgent(incoming: &Incoming, reply: &Reply) {
+    let command = wire::commands(&incoming.batch.commands).next().and_then(Result::ok);
+    let protocol =
+        if command.is_some_and(|it| it.flags & FLAG_RESP3 != 0) { Protocol::Resp3 } else { Protocol::Resp2 };
     let mut encoded = Vec::new();
     let mut replies = Vec::new();
     resp::encode(reply, protocol, &mut encoded);
@@ -148,12 +149,7 @@ impl Evaluator {
         }
         let shared = self.shared.clone();
         let begun_at = Instant::now();
-        let gives_way = self.must_give_way(&incoming, &batch);
-        let go_on = if gives_way { Execution::give_way } else { Execution::resume };
-        let mut executed = go_on(self.execution(&shared.state.lock(), &incoming), batch);
-        if gives_way {
-            self.script_gave_way_at = Some(begun_at);
-        }
+        let mut executed = self.execution(&shared.state.lock(), &incoming).resume(batch);
         self.progress.executed(begun_at.elapsed(), executed.advances());
         if let Executed::Suspended(batch) = executed {
             if let Some(script) = batch.script() {
@@ -163,11 +159,8 @@ impl Evaluator {
             self.suspended = Some(Suspended { batch: *batch, sinks, notify_at, lost_tracking });
             return;
         }
-        if let Executed::Done { reads, replies, .. } = &mut executed {
+        if let Executed::Done { reads, .. } = &mut executed {
             reads.take_if(|_| lost_tracking);
-            if incoming.batch.seq > 0 && Outcome::are_cut(replies) {
-                self.session_seqs.cut(incoming.batch.session, incoming.batch.seq);
-            }
         }
         let over = RunningScript {
             group: shared.group.0,
@@ -188,13 +181,6 @@ impl Evaluator {
         self.send_read_notifications();
     }
 
-    fn must_give_way(&self, incoming: &Incoming, batch: &SuspendedBatch) -> bool {
-        incoming.batch.is_shared
-            && incoming.mode == Mode::Ordinary
-            && self.leadership.facts().format.allows(Feature::CutBatches)
-            && batch.script().is_some_and(|script| script.ran() >= GIVES_WAY_AFTER && !script.is_killed())
-    }
-
     /// Answers the queued SCRIPT KILL, FUNCTION KILL and FUNCTION STATS commands while a script is running.
     fn answer_urgent(&mut self, suspended: &mut Suspended) {
         let urgent: VecDeque<Incoming>;
@@ -212,12 +198,12 @@ impl Evaluator {
         if wire::first_id(&incoming.batch.commands) != Some(Id::StopScript as u16) {
             return false;
         }
-        let postpones = self.script_gave_way_at.is_some_and(|at| at.elapsed() < RETURNS_WITHIN)
+        let postpones = self.executor.scripts().deferred_at.is_some_and(|at| at.elapsed() < RETURNS_WITHIN)
             || self.pending.loans().wait_queue().runs().any(|(_, run)| {
                 run.waste > 0 && run.begins_with_script() && run.entered_at.elapsed() >= RUNNING_AFTER
             });
         if postpones {
-            respond(incoming, &Reply::error(BETWEEN_ATTEMPTS), Protocol::Resp2);
+            respond_to_urgent(incoming, &Reply::error(BETWEEN_ATTEMPTS));
         }
         postpones
     }

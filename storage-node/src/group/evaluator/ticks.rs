@@ -16,6 +16,7 @@ impl Evaluator {
         self.shared.status.publish(&self.shared.state.lock());
         self.follow_leadership();
         *self.shared.stats.waits.lock() = self.table.waits();
+        self.remove_unused_spools();
         if !self.is_serving() {
             self.serve_if_caught_up();
             return;
@@ -34,6 +35,7 @@ impl Evaluator {
         }
         self.advance_time();
         self.adopt();
+        self.tick_jobs();
         self.observers.blocked.remove_closed(&mut self.table);
         self.observers.awaited.forget_old(tokio::time::Instant::now());
         self.shared.lending.lock().note_oldest(self.pending.loans().lender());
@@ -58,7 +60,7 @@ impl Evaluator {
                 self.unlogged.remove(&session);
                 self.session_seqs.remove(session);
             }
-            if self.session_seqs.get(session).is_none() {
+            if self.session_seqs.get(session).is_none() && self.table.get(Wait::Job, session).is_none() {
                 self.pending.effects().drop_session(session);
             }
         }
@@ -78,10 +80,11 @@ impl Evaluator {
         }
     }
 
-    /// Returns true if no entry is in flight, no batch is suspended, no command is blocked and no key is lent or borrowed.
+    /// Returns true if no entry is in flight, no batch is suspended or a job, no command is blocked and no key is lent or borrowed.
     fn is_at_rest(&self) -> bool {
         self.proposals.is_empty()
             && self.suspended.is_none()
+            && self.jobs.is_empty()
             && self.observers.blocked.is_empty()
             && self.pending.has_no_loans()
     }
@@ -104,7 +107,12 @@ impl Evaluator {
         self.held_answers.clear();
         self.table.backlog.extend(self.shared.inbox.take());
         // The bookings stay, and a suspended batch goes on.
-        self.table.refuse(&[Wait::Disk, Wait::Order, Wait::Stream, Wait::Keys, Wait::Verdict], 0, 0);
+        self.cancel_jobs(|_| true);
+        self.table.refuse(
+            &[Wait::Disk, Wait::Order, Wait::Stream, Wait::Keys, Wait::Job, Wait::Verdict],
+            0,
+            0,
+        );
         self.parked.clear();
         self.pending.loans().withdraw_all();
         self.shared.stats.runs_in_wait_queue.store(0, Relaxed);

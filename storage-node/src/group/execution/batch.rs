@@ -107,7 +107,7 @@ struct Progress {
     is_deferred: bool,
     /// The number of commands, and the bytes of their replies, before the last one that is not a joined part.
     before_parts: (u64, usize),
-    /// The reports before the current command, if it may miss keys.
+    /// The reports before the current command.
     reports: Option<Reports>,
 }
 
@@ -145,6 +145,11 @@ impl Progress {
         self.is_deferred = true;
     }
 
+    /// Ends a batch without runs before its next command, because any later one may be of the same client.
+    fn cut(&mut self, commands: &[u8]) {
+        wire::commands(commands).skip(self.commands as usize).for_each(|_| self.skip(&Outcome::Cut));
+    }
+
     /// Appends the outcome of a command that is not executed.
     fn skip(&mut self, outcome: &Outcome) {
         let mut encoded = Vec::new();
@@ -155,7 +160,7 @@ impl Progress {
 }
 
 /// The result of one command's time slice, as the batch sees it.
-enum Ended {
+pub(super) enum Ended {
     With(Result<Reply, Outcome>, EntrySeq),
     Waits(Reason),
     Interrupted(Box<Interrupted>),
@@ -231,41 +236,12 @@ impl Execution<'_> {
 
     /// Resumes the batch where it was suspended.
     pub fn resume(mut self, suspended: SuspendedBatch) -> Executed {
-        let (progress, interrupted) = self.take_up(suspended);
-        self.run_slice(progress, interrupted)
-    }
-
-    /// Rolls back the script in which the batch is suspended, with its transaction, so that the other clients of the batch need
-    /// not wait for it. Its run is deferred. A batch without runs is cut, because any later command may be of the same client.
-    pub fn give_way(mut self, suspended: SuspendedBatch) -> Executed {
-        let (mut done, interrupted) = self.take_up(suspended);
-        let is_in_transaction = matches!(interrupted, Some(Interrupted::Transaction(..)));
-        self.roll_back_script(
-            interrupted.and_then(Interrupted::into_script).expect("only a script gives way"),
-        );
-        if is_in_transaction {
-            self.abort_transaction(Reply::Null, 0);
-        }
-        done.reports.take().into_iter().for_each(|reports| self.take_reports_back(reports));
-        done.ran = Duration::ZERO;
-        let batch = &self.incoming.batch;
-        if batch.follows.is_empty() {
-            wire::commands(&batch.commands)
-                .skip(done.commands as usize)
-                .for_each(|_| done.skip(&Outcome::Cut));
-        } else {
-            done.defer();
-        }
-        self.run_slice(done, None)
-    }
-
-    fn take_up(&mut self, suspended: SuspendedBatch) -> (Progress, Option<Interrupted>) {
         let SuspendedBatch { progress, interrupted, side_effects, reads, seeds, kept_time, view_limits } =
             suspended;
         self.view_limits = view_limits;
         (self.seeds, self.kept_time) = (seeds, kept_time);
         (self.side_effects, self.tracking.reads) = (side_effects, reads);
-        (progress, interrupted)
+        self.run_slice(progress, interrupted)
     }
 
     fn suspend(self, mut progress: Progress, interrupted: Option<Interrupted>) -> Executed {
@@ -285,7 +261,7 @@ impl Execution<'_> {
 
     /// Decides what a command's step means for the batch.
     #[inline]
-    fn conclude(&mut self, command: &WireCommand<'_>, step: Step) -> Ended {
+    pub(super) fn conclude(&mut self, command: &WireCommand<'_>, step: Step) -> Ended {
         match step {
             Step::Done((Err(error), _)) if command.blocks() && self.should_block(&error, command) => {
                 Ended::Waits(self.reason_to_wait(command))
@@ -301,6 +277,14 @@ impl Execution<'_> {
         }
     }
 
+    /// Reports the calls that the scripts of a command have made, given those of the batch before it.
+    #[inline]
+    pub(super) fn report_calls(&mut self, command: u64, before: u64) {
+        if let calls @ 1.. = script_calls(&self.side_effects) - before {
+            self.side_effects.call_counts.push(CallCount { command, calls });
+        }
+    }
+
     fn run_slice(mut self, mut done: Progress, mut interrupted: Option<Interrupted>) -> Executed {
         let batch = &self.incoming.batch;
         let mut scratch = Vec::new();
@@ -310,6 +294,7 @@ impl Execution<'_> {
         let mut ended_at = begun_at;
         let has_runs = !batch.follows.is_empty();
         let rules = self.incoming.mode.rules();
+        let defers_long = self.defers_long();
         // Fail reads if the proxy is not consuming the replies already queued for its stream.
         let is_stalled = batch.seq == 0 && self.incoming.sink.is_stalled();
         for command in wire::commands(&batch.commands).skip(done.commands as usize) {
@@ -356,7 +341,7 @@ impl Execution<'_> {
                     continue;
                 }
             }
-            if has_runs && interrupted.is_none() {
+            if interrupted.is_none() {
                 done.reports = Some(self.reports());
                 if !is_joined {
                     done.before_parts = (done.commands, done.replies.len());
@@ -371,9 +356,11 @@ impl Execution<'_> {
             let step = match interrupted.take() {
                 None if is_stalled => Step::Done((Err(CommandError::TooMuchAtOnce), 0)),
                 None if has_runs && let Some(step) = self.step_instead(&command) => step,
+                None if defers_long => self.run_short(&command),
                 None => self.run_one(batch.session, &command),
                 Some(saved) => self.resume_one(&command, saved),
             };
+            let is_long = !matches!(step, Step::Interrupted(_)) && self.pending.meter().end().is_some();
             let ended = self.conclude(&command, step);
             let started_at = std::mem::replace(&mut ended_at, Instant::now());
             let ran = std::mem::take(&mut done.ran) + (ended_at - started_at);
@@ -382,15 +369,27 @@ impl Execution<'_> {
                 self.look_ahead(&batch.commands, done.commands as usize + 1, Instant::now() + VOID_MAX);
             }
             self.pending.loans().set_access(Access::Unchecked);
-            if has_missed {
+            if has_missed || is_long {
                 self.tracking.end_command();
                 done.reports.take().into_iter().for_each(|reports| self.take_reports_back(reports));
                 let first = done.before_parts.0;
                 let last = done.commands;
-                if command.blocks() || rules.waits_for_keys && first == 0 {
+                if has_missed && (command.blocks() || rules.waits_for_keys && first == 0) {
                     return Executed::Missed;
                 }
                 self.pending.loans().forget_misses();
+                if !has_missed && super::is_script(command.id) {
+                    self.scripts.deferred_at = Some(ended_at);
+                }
+                if !has_runs {
+                    done.cut(&batch.commands);
+                    break;
+                }
+                if !has_missed {
+                    done.skip(&Outcome::Long);
+                    done.is_deferred = true;
+                    continue;
+                }
                 done.replies.truncate(done.before_parts.1);
                 done.commands = first;
                 (first..=last).for_each(|_| done.defer());
@@ -398,9 +397,7 @@ impl Execution<'_> {
             }
             self.side_effects.denied[denied..].iter_mut().for_each(|call| call.command = done.commands);
             self.side_effects.audited[audited..].iter_mut().for_each(|call| call.command = done.commands);
-            if let calls @ 1.. = script_calls(&self.side_effects) - called {
-                self.side_effects.call_counts.push(CallCount { command: done.commands, calls });
-            }
+            self.report_calls(done.commands, called);
             let (result, seen) = match ended {
                 Ended::With(result, seen) => (result, seen),
                 Ended::Waits(reason) => return Executed::Waits(reason),

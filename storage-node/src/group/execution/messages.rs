@@ -53,6 +53,14 @@ impl Execution<'_> {
 
     /// Gives a message its ordinal. Returns the message if its channel belongs to another group.
     fn publish(&mut self, mut message: Publication) -> Option<Publication> {
+        if self.pending.job().is_some() {
+            // The evaluator publishes the message when it commits the job.
+            self.pending
+                .notifications()
+                .events
+                .push(Announcement::Message(Ordinal::default(), Box::new(message)));
+            return None;
+        }
         let slot = slot_of(&message.channel);
         if self.routing.slots().contains(slot) {
             let ordinal = self.next_ordinal(self.shared.group);

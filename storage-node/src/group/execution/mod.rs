@@ -7,6 +7,7 @@ mod eviction;
 mod footprint;
 mod importing;
 mod info;
+mod job;
 mod lending;
 mod messages;
 mod prefetch;
@@ -40,6 +41,7 @@ pub use self::{
     blocking::Served,
     disk_limit::{HEADER_BYTES, disk_bytes},
     footprint::Footprint,
+    job::{Admission, Admitted, Ended, Finished},
     runs::is_script,
 };
 use self::{
@@ -219,6 +221,7 @@ impl Executor {
             tracking: TrackingState::new(shared.node.events.broadcasts()),
             side_effects: Aside::default(),
             messages: Vec::new(),
+            spool: None,
         }
     }
 
@@ -273,6 +276,8 @@ pub struct Execution<'a> {
     side_effects: Aside,
     /// The messages of the script that has just ended.
     messages: Vec<Publication>,
+    /// The place for the long replies of a job.
+    spool: Option<commands::spec::Spool>,
 }
 
 impl Execution<'_> {
@@ -320,8 +325,7 @@ impl Execution<'_> {
             Some(GroupCommand::Stats) => self.info_counters(command),
             Some(GroupCommand::Marker) => self.mark(command),
             Some(GroupCommand::Journal) => self.journal(command),
-            // The evaluator hands such a command over, because it is alone in its batch.
-            Some(GroupCommand::Reader) => (Err(CommandError::Syntax), 0),
+            Some(GroupCommand::Reader) => (Ok(commands::indexes::ask_again()), 0),
         })
     }
 
@@ -356,6 +360,7 @@ impl Execution<'_> {
             in_script: false,
             reach: self.routing.reach(command),
             limits: self.limits,
+            spool: self.spool,
         }
     }
 
@@ -400,7 +405,7 @@ impl Execution<'_> {
             return Step::Done((Err(CommandError::OutOfMemory), 0));
         }
         self.track_namespace(&task);
-        let cx = Cx { db: database::shards_of(command.db), ..self.context(command) };
+        let cx = Cx { db: database::shards_of(command.db), spool: None, ..self.context(command) };
         let mut view = self.pending.view(self.state, self.cause(command));
         let cx = cx.for_store(&view);
         let result = task.run(&mut view, &cx);

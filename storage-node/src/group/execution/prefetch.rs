@@ -55,9 +55,11 @@ impl Execution<'_> {
     }
 
     fn dry_run(&mut self, command: &WireCommand<'_>, misses: &mut Vec<Miss>) {
-        // A search that has to wait for the disk goes to a reader.
+        // A search that has to wait for the disk becomes a job.
         let spec = commands::by_id(command.id).filter(|spec| command.db < DATABASES_MAX && !spec.is_search());
-        let Some(spec) = spec else { return };
+        let Some(spec) = spec.filter(|_| !self.defers_long() || !self.is_long_at_sight(command)) else {
+            return;
+        };
         let cx = self.context(command);
         let mut view = self.pending.dry_run(self.state, self.view_limits.command_bytes);
         let cx = cx.for_store(&view);

@@ -49,7 +49,7 @@ impl Execution<'_> {
     /// Returns the rules by which a command of the batch may use keys.
     #[inline]
     pub(super) fn access(&mut self, command: &WireCommand<'_>) -> Access {
-        if self.incoming.batch.follows.is_empty()
+        if self.incoming.batch.follows.is_empty() && self.pending.holds().is_empty()
             || self.incoming.mode.rules().is_booked
             || ignores_loans(command.id)
         {

@@ -73,6 +73,11 @@ impl Execution<'_> {
     pub(super) fn track_key(&mut self, key: &[u8]) {
         let Some(number) = self.tracking.reader else { return };
         wire::put_read(&mut self.tracking.reads, number, key);
+        self.observe_read(key);
+    }
+
+    /// Makes the next change of a key invalidate it for the batch's stream.
+    pub(super) fn observe_read(&mut self, key: &[u8]) {
         // Observe changes from now on, because a later command of the same batch may change the key.
         self.pending.set_observed(true);
         let invalidations = &mut self.pending.notifications().invalidations;

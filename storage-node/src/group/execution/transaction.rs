@@ -19,7 +19,7 @@ use super::{
     runs::{VOID_MAX, is_script},
     scripts,
 };
-use crate::group::{EntrySeq, loans::Access};
+use crate::group::{EntrySeq, loans::Access, view::Stop};
 
 /// The replies and messages of the commands of a transaction that have been executed so far.
 #[derive(Default)]
@@ -54,13 +54,10 @@ impl Execution<'_> {
         (Ok(Reply::Array(tokens)), 0)
     }
 
-    /// Executes MULTI … EXEC: no other command runs in between, and all effects go into one entry. As in
-    /// Redis, a command that fails gets an error reply and the other commands still run. But a
-    /// [refusal](CommandError::is_refusal) or a stopped script rolls the whole transaction back.
-    pub(super) fn transact(&mut self, command: &WireCommand<'_>) -> Step {
-        let [watched, commands] = &*command.args else { return Step::Done((Err(CommandError::Syntax), 0)) };
+    /// Returns the result of a transaction that must not run, because a watched key has changed or is not at hand.
+    pub(super) fn check_watches(&mut self, watched: &[u8]) -> Option<Evaluated> {
         for watched in wire::watched(watched) {
-            let Ok(watched) = watched else { return Step::Done((Err(CommandError::Syntax), 0)) };
+            let Ok(watched) = watched else { return Some((Err(CommandError::Syntax), 0)) };
             match self.exists(watched.db, watched.key) {
                 (Ok(exists), seen) => {
                     let head = key::head(watched.db, watched.key);
@@ -70,14 +67,25 @@ impl Execution<'_> {
                         false => loans.home().is_current(&head, watched.token, exists),
                     };
                     if !is_current {
-                        return Step::Done((Ok(Reply::NullArray), seen));
+                        return Some((Ok(Reply::NullArray), seen));
                     }
                 }
-                (Err(error), seen) => return Step::Done((Err(error), seen)),
+                (Err(error), seen) => return Some((Err(error), seen)),
             }
         }
-        if self.pending.loans().has_missed() {
-            return Step::Done((Ok(Reply::NullArray), 0));
+        self.pending.loans().has_missed().then_some((Ok(Reply::NullArray), 0))
+    }
+
+    /// Executes MULTI … EXEC: no other command runs in between, and all effects go into one entry. As in
+    /// Redis, a command that fails gets an error reply and the other commands still run. But a
+    /// [refusal](CommandError::is_refusal) or a stopped script rolls the whole transaction back.
+    pub(super) fn transact(&mut self, command: &WireCommand<'_>) -> Step {
+        let [watched, commands] = &*command.args else { return Step::Done((Err(CommandError::Syntax), 0)) };
+        // The evaluator has checked the watched keys of a job, and holds them.
+        if self.pending.job().is_none()
+            && let Some(failed) = self.check_watches(watched)
+        {
+            return Step::Done(failed);
         }
         let any = |check: fn(&Self, &Spec, &WireCommand<'_>) -> bool| {
             let is_match = |command: WireCommand<'_>| {
@@ -218,6 +226,10 @@ impl Execution<'_> {
             return Step::Done((Err(CommandError::Syntax), 0));
         };
         let is_shard = rest == [wire::SHARD_CHANNEL];
+        if self.pending.job().is_some() && !self.routing.slots().contains(topology::slot_of(channel)) {
+            // The reply has the message's ordinal.
+            self.pending.meter().stop(Stop::NeedsLeader);
+        }
         progress.messages.push((message(is_shard, channel, payload), Some(progress.replies.len())));
         let longest_reply = Reply::Array(vec![Reply::Int(0); 2]);
         Step::Done(self.pending.view(self.state, self.cause(command)).finish(Ok(longest_reply)))

@@ -89,6 +89,11 @@ pub struct Head {
 }
 
 impl Head {
+    /// Returns true if commands are recorded, and refused, in the same way under both heads.
+    pub fn has_same_rules(&self, other: &Self) -> bool {
+        (self.rules(false), &self.way_back) == (other.rules(false), &other.way_back)
+    }
+
     pub fn applied(state: &GroupState) -> Result<Self, StoreError> {
         Self::of(state.get(HEAD_KEY).map_err(|error| StoreError::Engine(Box::new(error)))?.as_deref())
     }

@@ -130,6 +130,18 @@ impl Journal {
         }
     }
 
+    /// Returns an empty journal with the same rules, for a job.
+    pub fn for_job(&self) -> Self {
+        Self::new(self.group, self.head.clone(), self.planted)
+    }
+
+    /// Appends the commands of a job.
+    pub fn append(&mut self, job: &Self) {
+        let start = self.commands.len();
+        self.commands.extend_from_slice(&job.commands);
+        self.marks.extend(job.marks.iter().map(|mark| Mark { end: start + mark.end, ..*mark }));
+    }
+
     /// Ends the commands that take effect together.
     #[inline]
     pub fn end_unit(&mut self) {

@@ -11,7 +11,7 @@ use planted::Bug;
 use topology::{SLOT_COUNT, SlotSet};
 
 use super::{
-    Loans, Ticket, all_keys_of,
+    Loans, Ticket, Use, all_keys_of,
     changes::{Undo, Written},
     group_named_by,
     home::{Detail, Gap, Lookup},
@@ -204,7 +204,7 @@ impl Loans {
         if !is_at_hand {
             self.misses.breadth.set(self.misses.breadth.get().max(breadth));
         }
-        if is_at_hand { Ok(()) } else { Err(StoreError::NotCached) }
+        if is_at_hand && self.admit_all_held(Use::Read) { Ok(()) } else { Err(StoreError::NotCached) }
     }
 
     /// Returns true if each slot is served or lent to this run. A slot between the two groups of a move is neither.

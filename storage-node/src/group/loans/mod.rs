@@ -19,6 +19,7 @@ mod charge;
 mod delays;
 mod fetched;
 mod guesses;
+mod holds;
 mod home;
 mod lender;
 mod messages;
@@ -46,6 +47,7 @@ use topology::{GroupId, Slot, SlotSet, moves::MovePhase};
 pub use self::{
     attempt::{Access, Breadth, Misses},
     bundles::{Bookings, Selection, Verdicts},
+    holds::{Holds, KeySet, Use},
     home::{Detail, Home},
     lender::Lender,
     messages::{Arrival, Task},
@@ -177,6 +179,7 @@ pub struct Loans {
     home: Home,
     lender: Lender,
     reserved: Reserved,
+    holds: Holds,
     verdicts: Verdicts,
     ids: Ids,
     outbox: Outbox,

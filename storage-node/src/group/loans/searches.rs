@@ -11,7 +11,7 @@ use datatypes::{Borrowed, StoreError, System, key};
 use planted::Bug;
 use tokio::time::Instant;
 
-use super::{Access, Breadth, Loans, changes::bit_of, group_named_by, home::Lookup};
+use super::{Access, Breadth, Loans, Use, changes::bit_of, group_named_by, home::Lookup};
 
 /// The most keys that a search claims one by one.
 const CLAIMS_MAX: usize = 1024;
@@ -55,6 +55,9 @@ impl Loans {
     /// Checks that no key of database 0 for which `is_needed` holds has been away since before the search, and otherwise notes
     /// the misses. Returns the latest time as of which the search may judge expiry, because a home may have extended a TTL since.
     pub fn admit_search(&mut self, is_needed: &dyn Fn(&[u8]) -> bool) -> Result<u64, StoreError> {
+        if !self.admit_all_held(Use::Read) {
+            return Err(StoreError::NotCached);
+        }
         let (arrived_at, time_ms) = match self.access {
             _ if !self.lender.has_loans() || self.planted.has(Bug::SearchPassesLoan) => return Ok(u64::MAX),
             Access::Unchecked | Access::Scout => return Ok(u64::MAX),

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use topology::GroupId;
 
 use super::{
-    Breadth, Directory, Loans, Misses, Ticket, Work, all_keys_of,
+    Breadth, Directory, Loans, Misses, Ticket, Use, Work, all_keys_of,
     changed::Changed,
     charge::{Charge, READ_BYTES},
     delays::AFTER_SCRIPT,
@@ -223,6 +223,7 @@ impl Loans {
     fn is_ready(&self, name: &[u8], ticket: Ticket) -> bool {
         self.is_at_hand(name, ticket)
             && !self.reserved.delays(name, ticket)
+            && !self.is_held_against(name, ticket)
             && self.home.loan_of(name).is_none_or(|loan| !self.home.is_reading(loan))
     }
 
@@ -284,9 +285,8 @@ impl Loans {
             self.extend_while_others_end(ticket, directory, now);
         }
         let run = self.wait_queue.run(ticket);
-        let writes = run.batch().is_none_or(|batch| batch.writes);
-        let is_paused =
-            run.is_resting || writes && self.wait_queue_paused_until.is_some_and(|until| now < until);
+        let writes = run.usage() == Use::Write;
+        let is_paused = run.is_resting || writes && self.awaits_moment(now);
         let is_late = run.deadline.is_some_and(|deadline| now >= deadline);
         let is_aside = run.is_aside();
         if run.charge.is_refused || self.would_exceed(ticket, 0) {
@@ -408,7 +408,8 @@ impl Loans {
     ) -> Vec<(GroupId, LoanName)> {
         let names = self.lender.take_changed(self.group, &self.wait_queue, now);
         self.lender.decline(names.iter().filter(|name| !can_lend(name)), &mut self.outbox);
-        let offered = Vec::from_iter(names.iter().filter(|name| self.offer(name)).cloned());
+        let is_free = |name: &&Bytes| !self.holds.forbid_name(name, Use::Write) && self.offer(name);
+        let offered = Vec::from_iter(names.iter().filter(is_free).cloned());
         let lent = if has_room {
             self.lender.lend(&offered, (self.group, &self.wait_queue, &mut self.ids), effects, now)
         } else {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use topology::GroupId;
 
 use super::{
-    Ticket, Timeouts, bundles::Waiter, changed::Changed, charge::Charge, group_named_by, handling_time,
+    Ticket, Timeouts, Use, bundles::Waiter, changed::Changed, charge::Charge, group_named_by, handling_time,
 };
 use crate::group::execution::is_script;
 
@@ -108,6 +108,11 @@ impl Run {
     /// Returns the run's batch, unless that is being executed or the run wakes blocked commands.
     pub fn batch(&self) -> Option<&Queued> {
         if let Some(Work::Batch(batch)) = &self.work { Some(batch) } else { None }
+    }
+
+    /// Returns the use that the run may make of its keys.
+    pub fn usage(&self) -> Use {
+        if self.batch().is_none_or(|batch| batch.writes) { Use::Write } else { Use::Read }
     }
 
     pub fn begins_with_script(&self) -> bool {

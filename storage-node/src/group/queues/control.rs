@@ -22,6 +22,8 @@ pub enum Request {
     LoanMessages,
     /// Messages for Redis replicas have arrived.
     Messages,
+    /// A job has a parcel, or has ended.
+    Jobs,
     Hold(HoldRequest),
     Load(LoadRequest),
 }
@@ -85,9 +87,12 @@ pub struct LoadTarget<'a> {
 /// The group's part in loans, and what a step wants to end.
 #[derive(Default)]
 pub struct OpenLoans {
+    /// True if keys are lent to other groups, or held by jobs.
     pub has_lent: bool,
-    /// True if other groups lack changes that this one has made to their keys.
+    /// True if other groups lack changes that this one has made to their keys, or the changes of a job are partly applied.
     pub has_returns: bool,
+    /// True if the changes of a job are partly applied.
+    pub has_stored_changes: bool,
     pub ends_lending: bool,
     pub ends_returns: bool,
 }
@@ -128,6 +133,7 @@ impl Control {
             (Request::Adopt, Request::Adopt)
             | (Request::LoanMessages, Request::LoanMessages)
             | (Request::Messages, Request::Messages)
+            | (Request::Jobs, Request::Jobs)
             | (Request::Hold(_), Request::Hold(_)) => false,
             (Request::Load(load), _) => !load.answer.is_closed(),
             _ => true,

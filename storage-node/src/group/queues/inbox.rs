@@ -31,6 +31,8 @@ pub struct Incoming {
     pub ahead: Vec<Option<bytes::Bytes>>,
     /// The hashes of the reads that other threads have made for the batch.
     pub fetched: HashSet<u64>,
+    /// True if an earlier attempt of the batch's job has used a key that its command does not name.
+    pub needs_all_keys: bool,
     pub stopwatch: Stopwatch,
     /// The batch's memory in the quota; `None` before the batch is queued.
     pub debit: Option<Debit>,
@@ -46,6 +48,7 @@ impl Incoming {
             due: 0,
             ahead: Vec::new(),
             fetched: HashSet::default(),
+            needs_all_keys: false,
             stopwatch: Stopwatch::start(),
             debit: None,
         }

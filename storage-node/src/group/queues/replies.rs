@@ -30,6 +30,8 @@ const CHANGE_OVERHEAD_BYTES: usize = 48;
 const CHUNK_BYTES: usize = 1 << 20;
 /// The most batches per stream that are tracked as partly answered. A stream normally has far fewer.
 const UNFINISHED_MAX: usize = 4096;
+/// The most cancelled jobs that a stream remembers. Its proxy repeats a cancellation until the job has ended.
+const CANCELLED_MAX: usize = 256;
 /// The most bytes of replies that may be queued for one stream.
 const REPLIES_BYTES_MAX: usize = 1 << 30;
 /// The time for which reads wait for a full stream that takes no message, before they are refused.
@@ -59,6 +61,8 @@ struct Queues {
     changes: VecDeque<QueuedInvalidation>,
     changes_memory: Holder,
     running: Vec<RunningScript>,
+    /// The ids of the latest batches whose jobs the proxy has cancelled.
+    cancelled: VecDeque<u64>,
     /// The group of each batch that is reported as waiting, by the batch's id.
     waiting: BTreeMap<u64, GroupId>,
     /// The newest limits of each group.
@@ -99,6 +103,7 @@ impl ReplyQueue {
             changes: VecDeque::new(),
             changes_memory: quota.holder(Purpose::Invalidations, CHANGES_BYTES_MAX),
             running: Vec::new(),
+            cancelled: VecDeque::new(),
             waiting: BTreeMap::new(),
             work_limits: BTreeMap::new(),
         };
@@ -159,6 +164,18 @@ impl ReplyQueue {
     pub fn push_waiting(&self, group: GroupId, id: u64) {
         self.queues.lock().waiting.insert(id, group);
         self.waker.wake();
+    }
+
+    /// Notes that the client of the read batch `id` has gone.
+    pub fn cancel(&self, id: u64) {
+        let cancelled = &mut self.queues.lock().cancelled;
+        cancelled.truncate(CANCELLED_MAX - 1);
+        cancelled.push_front(id);
+    }
+
+    /// Returns true if somebody still waits for the reply to the read batch `id`.
+    pub fn awaits(&self, id: u64) -> bool {
+        !self.is_closed() && !self.queues.lock().cancelled.contains(&id)
     }
 
     pub fn push_work_limits(&self, group: GroupId, limits: Vec<WorkLimit>) {

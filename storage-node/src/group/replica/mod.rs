@@ -4,6 +4,7 @@ mod archived;
 mod checkpoints;
 mod cut_off;
 mod erase;
+mod long_replies;
 mod membership;
 mod scrub;
 mod space;

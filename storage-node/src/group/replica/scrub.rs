@@ -154,6 +154,10 @@ impl Scrub {
         if self.shared.is_serving() && check.number > 0 && self.logged_check() != check {
             let record = Bytes::from(serde_json::to_vec(&check).expect("a check serializes to JSON"));
             let logged = self.shared.load(move |group| {
+                if group.loans.has_stored_changes {
+                    // The indexes would be compared with keys that are half changed.
+                    return group.end_returns();
+                }
                 if group.kv.get(CHECK_KEY).is_ok_and(|stored| stored.as_ref() != Some(&record)) {
                     group.kv.put(Bytes::from_static(CHECK_KEY), record);
                 }

@@ -14,6 +14,8 @@ pub enum Action {
     Resume,
     /// Runs a slice of indexing. It precedes the batches, so that no stream of writes keeps a query waiting.
     Index,
+    /// Takes the parcels and results of jobs, and applies a slice of their stored changes. That may free keys for the runs.
+    Jobs,
     /// Handles the messages of other groups, and the runs and legs that these have freed. Those are older than the backlog.
     Loans,
     /// Executes the backlog, as far as the pending entry has room.
@@ -30,9 +32,9 @@ pub enum Action {
     Propose,
 }
 
-const ROUND: [Action; 9] = {
+const ROUND: [Action; 10] = {
     use Action::*;
-    [Resume, Index, Loans, Batches, Expire, Evict, NewLoans, Send, Propose]
+    [Resume, Index, Jobs, Loans, Batches, Expire, Evict, NewLoans, Send, Propose]
 };
 
 /// The state of the suspended batch.
@@ -66,8 +68,11 @@ pub struct State {
     pub entries_in_flight: usize,
     /// True if the indexes have a backlog, and nothing keeps the group from working on it.
     pub is_indexing: bool,
-    /// True if batches must wait until the marked keys are indexed, or until that is applied for a reader.
+    /// True if batches must wait until the marked keys are indexed.
     pub has_marks: bool,
+    /// True if a job may be able to go on, and true if one waits until RocksDB has taken earlier changes.
+    pub has_due_job: bool,
+    pub has_throttled_job: bool,
     pub is_expiry_overdue: bool,
     pub has_maxmemory: bool,
 }
@@ -82,8 +87,8 @@ pub struct Rest {
     pub takes_loads: bool,
     /// True if the wait ends when the commit delay is over.
     pub awaits_commit_delay: bool,
-    /// True if the wait is short, because a throttled read could go on as soon as its stream has room.
-    pub polls_streams: bool,
+    /// True if the wait is short, because nothing announces that a throttled read or job can go on.
+    pub polls: bool,
     /// True if sliced work goes on as soon as the node's other tasks have run.
     pub only_yields: bool,
 }
@@ -113,6 +118,7 @@ impl State {
         match action {
             Action::Resume => self.slice != Slice::None,
             Action::Index => self.is_indexing && self.may_write() && self.pending_bytes < INDEXING_BYTES_MAX,
+            Action::Jobs => self.has_due_job && self.has_room(),
             // A follower drops its messages.
             Action::Loans | Action::NewLoans => self.has_room() || !self.is_serving,
             Action::Batches | Action::Send => true,
@@ -150,14 +156,17 @@ impl State {
                 && !has_batches
                 && !has_unproposed
                 && !self.has_hold
-                && !self.is_indexing,
+                && !self.is_indexing
+                && !self.has_due_job
+                && !self.has_throttled_job,
             takes_batches: !self.has_backlog && self.has_room(),
             takes_loads: self.has_room(),
             awaits_commit_delay: self.allows(Action::Propose),
-            polls_streams: self.has_throttled && self.has_room(),
+            polls: (self.has_throttled || self.has_throttled_job) && self.has_room(),
             only_yields: self.slice == Slice::Ready
                 || self.has_partial_read && self.has_room()
-                || self.allows(Action::Index),
+                || self.allows(Action::Index)
+                || self.allows(Action::Jobs),
         }
     }
 }
@@ -168,9 +177,9 @@ mod tests {
 
     /// Returns every state of a serving leader, with three sizes of its pending entry.
     fn all_states() -> impl Iterator<Item = State> {
-        (0..(1usize << 10) * 27).map(|number| {
+        (0..(1usize << 12) * 27).map(|number| {
             let is_set = |bit: usize| number >> bit & 1 == 1;
-            let choice = |place: u32| (number >> 10) / 3usize.pow(place) % 3;
+            let choice = |place: u32| (number >> 12) / 3usize.pow(place) % 3;
             let pending_bytes = [0, INDEXING_BYTES_MAX, ENTRY_BYTES_MAX][choice(0)];
             State {
                 is_serving: true,
@@ -188,6 +197,8 @@ mod tests {
                 has_marks: is_set(6) && is_set(7),
                 is_expiry_overdue: is_set(8),
                 has_maxmemory: is_set(9),
+                has_due_job: is_set(10),
+                has_throttled_job: is_set(11),
             }
         })
     }
@@ -225,7 +236,7 @@ mod tests {
     fn a_lent_evaluator_has_no_work_that_only_its_own_task_would_notice() {
         for state in all_states().filter(|state| state.rest().is_lent) {
             let rest = state.rest();
-            assert!(!rest.awaits_commit_delay && !rest.only_yields && !rest.polls_streams);
+            assert!(!rest.awaits_commit_delay && !rest.only_yields && !rest.polls);
         }
     }
 }

@@ -26,6 +26,8 @@ pub enum Wait {
     Stream,
     /// The batch is a run in the wait queue. This and the following kinds are numbered by their sessions.
     Keys,
+    /// The batch is a job that is running, or waits to begin.
+    Job,
     /// The batch is a booked leg.
     Verdict,
     /// The batch is a blocked command.
@@ -33,15 +35,24 @@ pub enum Wait {
 }
 
 impl Wait {
-    pub const ALL: [Self; 7] =
-        [Self::Slice, Self::Disk, Self::Order, Self::Stream, Self::Keys, Self::Verdict, Self::Write];
+    pub const ALL: [Self; 8] = [
+        Self::Slice,
+        Self::Disk,
+        Self::Order,
+        Self::Stream,
+        Self::Keys,
+        Self::Job,
+        Self::Verdict,
+        Self::Write,
+    ];
     /// The batches that have not been admitted yet.
     pub const UNADMITTED: [Self; 3] = [Self::Disk, Self::Order, Self::Stream];
     /// The batches that a long script holds up. A blocked command has no deadline.
-    pub const BEHIND_SCRIPT: [Self; 6] =
-        [Self::Slice, Self::Disk, Self::Order, Self::Stream, Self::Keys, Self::Verdict];
+    pub const BEHIND_SCRIPT: [Self; 7] =
+        [Self::Slice, Self::Disk, Self::Order, Self::Stream, Self::Keys, Self::Job, Self::Verdict];
     /// The batches that the leader answers by itself as long as it advances. A leg also needs the verdict of its home.
-    pub const AT_LEADER: [Self; 5] = [Self::Slice, Self::Disk, Self::Order, Self::Stream, Self::Keys];
+    pub const AT_LEADER: [Self; 6] =
+        [Self::Slice, Self::Disk, Self::Order, Self::Stream, Self::Keys, Self::Job];
 
     /// Returns the name that operators see.
     pub fn name(self) -> &'static str {
@@ -51,6 +62,7 @@ impl Wait {
             Self::Order => "order",
             Self::Stream => "stream",
             Self::Keys => "keys",
+            Self::Job => "job",
             Self::Verdict => "verdict",
             Self::Write => "write",
         }
@@ -61,7 +73,7 @@ impl Wait {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Waits {
     counts: [usize; Wait::ALL.len()],
-    /// The longest wait of a batch that is not a blocked command.
+    /// The longest wait of a batch that is neither a job nor a blocked command.
     pub longest: Duration,
 }
 
@@ -137,7 +149,9 @@ impl Table {
         for wait in Wait::BEHIND_SCRIPT {
             for incoming in self.all(&[wait]) {
                 waits.counts[wait as usize] += 1;
-                waits.longest = waits.longest.max(incoming.waited());
+                if wait != Wait::Job {
+                    waits.longest = waits.longest.max(incoming.waited());
+                }
                 blocked -= 1;
             }
         }
@@ -178,7 +192,7 @@ mod tests {
     use super::*;
 
     /// Returns a table with one batch for each kind of wait, and their streams.
-    fn full() -> (Table, [Arc<ReplyQueue>; 7]) {
+    fn full() -> (Table, [Arc<ReplyQueue>; 8]) {
         let mut table = Table::default();
         let sinks = Wait::ALL.map(|wait| {
             let incoming = Incoming::new(Batch::default(), Arc::default());
@@ -210,14 +224,14 @@ mod tests {
     fn a_resent_batch_takes_the_place_of_its_first_attempt() {
         let (mut table, sinks) = full();
         let again = Arc::<ReplyQueue>::default();
-        for wait in [Wait::Keys, Wait::Verdict, Wait::Write] {
+        for wait in [Wait::Keys, Wait::Job, Wait::Verdict, Wait::Write] {
             table.put(wait, 0, Incoming::new(Batch::default(), again.clone()));
         }
         let mut notified = Vec::new();
         table.add_sinks(&Wait::BEHIND_SCRIPT, &mut notified);
         assert_eq!(notified.len(), 5);
         table.refuse(&Wait::ALL, 0, 0);
-        assert_eq!((sinks.map(|sink| sink.take().len()), again.take().len()), ([1, 1, 1, 1, 0, 0, 0], 3));
+        assert_eq!((sinks.map(|sink| sink.take().len()), again.take().len()), ([1, 1, 1, 1, 0, 0, 0, 0], 4));
     }
 
     #[tokio::test(start_paused = true)]

@@ -33,6 +33,7 @@ pub use self::{
 };
 use super::{
     assignment::MetaLink,
+    jobs::Replies,
     loans::Tally,
     move_record::MoveRecord,
     queues::{
@@ -80,6 +81,9 @@ pub struct GroupStats {
     pub disk_wait_us: AtomicU64,
     /// The commands that were executed by the verdict on a bundle.
     pub bundled_commands: AtomicU64,
+    /// The jobs that are under way, and those that have begun so far.
+    pub jobs: AtomicU64,
+    pub begun_jobs: AtomicU64,
     /// The search indexes that differed from their keys.
     pub rebuilt_indexes: AtomicU64,
     /// The batches in the leader's table at its last tick.
@@ -152,6 +156,7 @@ pub struct Shared {
     pub(super) mailbox: Mailbox,
     /// The published messages that are not in the journal yet.
     pub(super) messages: Messages,
+    pub(super) long_replies: Replies,
     pub(super) control: Arc<Control>,
     pub(super) direct_reads: OnceLock<Weak<dyn DirectReads>>,
     pub(super) settings: Settings,
@@ -190,6 +195,7 @@ impl Shared {
             wait_queue_memory: node.quota.holder(Purpose::WaitQueues, WAIT_QUEUE_BYTES_MAX),
             mailbox: Mailbox::new(&node.quota),
             messages: Messages::new(&node.quota),
+            long_replies: Replies::default(),
             control,
             direct_reads: OnceLock::new(),
             started_ms: node.health.now_ms(),

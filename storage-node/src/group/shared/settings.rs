@@ -1,6 +1,6 @@
 //! The node's options in the form in which a replica uses them.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use daemon::memory::Budget;
 use planted::Planted;
@@ -9,6 +9,9 @@ use crate::options::{Durability, Options, Reads};
 
 /// The room in an entry for the batches before the one that reaches its limit.
 const OTHER_BATCHES_BYTES: usize = 12 << 20;
+/// The bytes of a job's slice for each unit of `short_work`, and their limit. A piece of a reply must fit into one chunk.
+const SLICE_BYTES_PER_UNIT: u64 = 64;
+const SLICE_BYTES_MAX: u64 = 1 << 20;
 
 /// The settings of a replica, which do not change while it runs.
 pub struct Settings {
@@ -28,6 +31,12 @@ pub struct Settings {
     pub command_bytes: u64,
     /// The most bytes of writes and replies in an entry, up to the end of a batch.
     pub batch_bytes: usize,
+    /// The units of work after which a command is long, however little time it has taken.
+    pub short_work: u64,
+    /// The bytes that a job adds to one entry.
+    pub slice_bytes: usize,
+    /// The directory in which long replies are spooled.
+    pub spool_dir: PathBuf,
     pub planted: Planted,
 }
 
@@ -47,6 +56,10 @@ impl Settings {
             script_limit: Duration::from_millis(options.script_limit_ms),
             command_bytes: command_bytes as u64,
             batch_bytes: written_bytes.saturating_add(OTHER_BATCHES_BYTES),
+            short_work: options.short_work,
+            spool_dir: options.data_dir.clone(),
+            slice_bytes: options.short_work.saturating_mul(SLICE_BYTES_PER_UNIT).clamp(1, SLICE_BYTES_MAX)
+                as usize,
             planted,
         }
     }

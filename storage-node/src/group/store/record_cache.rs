@@ -126,11 +126,12 @@ impl CachedRecords {
 
     /// Records the value that RocksDB has for a key.
     pub fn set(&self, stored: &Key, value: &Value) {
-        // The expiry index, postings and the records of bundles are only scanned, and a record of the journal is read once.
+        // The expiry index, postings and the records of bundles are only scanned, and one of the journal or a job is read once.
         if stored.starts_with(&System::Expiry.prefix())
             || search::is_posting(stored)
             || stored.starts_with(&System::Journal.key(1))
             || stored.starts_with(&System::Bundle.prefix())
+            || stored.starts_with(&System::Job.prefix())
         {
             return;
         }

@@ -1,6 +1,7 @@
 //! Merges the in-memory layers and RocksDB into one ordered scan.
 
 use datatypes::kv::Visit;
+use smallvec::SmallVec;
 
 use super::memory::{Layer, Point};
 use crate::engine::{self, Direction, EngineError, Reader, StoredPairs};
@@ -45,26 +46,23 @@ impl<'a> Span<'a> {
 /// The in-memory layers that lie on top of RocksDB in a scan, newest first.
 pub struct Layers<'a, T> {
     pub upper: &'a Layer<T>,
-    pub delta: &'a Layer<()>,
-    pub frozen: &'a Layer<()>,
+    pub lower: SmallVec<&'a Layer<()>, 3>,
 }
 
 impl<T: Copy> Layers<'_, T> {
     /// Visits the live keys of these layers and of RocksDB. Returns the number of deleted or overwritten records
     /// that it passed.
     pub fn scan(self, db: Reader<'_>, span: Span<'_>, visit: &mut Visit<'_>) -> Result<u64, EngineError> {
-        let Self { upper, delta, frozen } = self;
+        let Self { upper, lower } = self;
         let open = |layer: usize, span| match layer {
             0 => LayerCursor::new(upper, span),
-            1 => LayerCursor::new(delta, span),
-            _ => LayerCursor::new(frozen, span),
+            _ => LayerCursor::new(lower[layer - 1], span),
         };
         let deleted_range = |layer: usize, key: &[u8]| match layer {
             0 => upper.cleared_around(key),
-            1 => delta.cleared_around(key),
-            _ => frozen.cleared_around(key),
+            _ => lower[layer - 1].cleared_around(key),
         };
-        let mut layers = [0, 1, 2].map(|layer| open(layer, span));
+        let mut layers: SmallVec<_, 4> = (0..=lower.len()).map(|layer| open(layer, span)).collect();
         let passed_before = engine::passed_deletions();
         let mut passed = 0;
         let mut hidden = 0;

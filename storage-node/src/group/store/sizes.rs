@@ -95,6 +95,7 @@ enum Standing {
 }
 
 /// The size of each slot of a group.
+#[derive(Clone)]
 pub struct SlotSizes {
     bytes: Vec<i64>,
     standings: Vec<Standing>,

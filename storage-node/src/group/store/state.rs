@@ -5,11 +5,12 @@
 //! - RocksDB always holds the state of exactly one applied index, because data, applied record and sessions
 //!   are written in one batch. After a crash the log replays the later entries.
 //! - durable ≤ stored (in RocksDB) ≤ applied ≤ committed. The log is purged only up to durable.
-//! - A read checks the delta, the layer that is being flushed, the record cache and RocksDB, and uses the first that has
-//!   the key.
+//! - A read checks the delta, the sealed layers, those that are being flushed, the record cache and RocksDB, and uses the
+//!   first that has the key.
+//! - A layer that a [snapshot](GroupState::snapshot) shares does not change.
 
 use std::sync::{
-    Arc,
+    Arc, Weak,
     atomic::{AtomicBool, AtomicU32, Ordering},
 };
 
@@ -45,6 +46,11 @@ const TABLE_KEYS: usize = 216 << 10;
 /// One in so many reads before a write fills the caches nevertheless. That brings in the filters and indexes, and the records
 /// that many writes only read.
 const CACHED_ONE_IN: u32 = 16;
+
+/// The number of sealed layers at which they are flushed, because each slows down the reads.
+const SEALED_MAX: usize = 8;
+/// The most points of a delta that are merged into the last sealed layer, once no snapshot shares that.
+const MERGED_POINTS_MAX: usize = 4096;
 
 /// The applied record: the last applied log id and the group's metadata as of that entry. It is stored in the
 /// same RocksDB batch as the data.
@@ -104,6 +110,10 @@ pub enum StateError {
 pub struct GroupState {
     db: GroupDb,
     delta: Layer<()>,
+    /// The earlier changes since the last flush began, oldest first. Snapshots may share them.
+    sealed: Vec<Arc<Layer<()>>>,
+    /// The flushed layers that snapshots may still keep in memory, each with its bytes.
+    pinned: Vec<(Weak<Layer<()>>, usize)>,
     /// The job that writes the previous delta to RocksDB. It is running, or has failed and will be retried.
     frozen: Option<Arc<FlushJob>>,
     /// The cache of RocksDB's records; `None` outside a running node.
@@ -136,10 +146,12 @@ impl GroupState {
         let slot_counts = SlotCounts::load(&db)?;
         let uncounted_at = applied.index();
         let sizes = SlotSizes::load(&db, applied.index())?;
-        let (delta, frozen, has_disk_failed) = Default::default();
+        let (delta, sealed, pinned, frozen, has_disk_failed) = Default::default();
         let mut state = Self {
             db,
             delta,
+            sealed,
+            pinned,
             frozen,
             records: None,
             reads_once: AtomicU32::new(0),
@@ -156,6 +168,85 @@ impl GroupState {
         };
         state.count_if_empty();
         Ok(state)
+    }
+
+    /// Returns the state as it is now, for another thread. It has no sessions, and its cost does not depend on the data.
+    pub fn snapshot(&mut self) -> Self {
+        self.unseal();
+        if !self.delta.is_empty() {
+            self.sealed.push(Arc::new(std::mem::take(&mut self.delta)));
+        }
+        // A flush may reach RocksDB before or after this, because its layers hide all that it writes.
+        self.sharing(self.db.snapshot())
+    }
+
+    /// Returns a second handle to a snapshot, without its [own writes](Self::put_in_snapshot).
+    pub fn fork(&self) -> Self {
+        self.sharing(self.db.clone())
+    }
+
+    fn sharing(&self, db: GroupDb) -> Self {
+        let flushing = self.frozen.iter().flat_map(|job| &job.layers);
+        Self {
+            db,
+            delta: Layer::default(),
+            sealed: flushing.chain(&self.sealed).cloned().collect(),
+            pinned: Vec::new(),
+            frozen: None,
+            records: None,
+            reads_once: AtomicU32::new(0),
+            stored_index: self.stored_index,
+            has_disk_failed: self.has_disk_failed.clone(),
+            damage: self.damage.clone(),
+            begins_check: false,
+            applied: self.applied.clone(),
+            sessions: Sessions::default(),
+            sizes: self.sizes.clone(),
+            slot_counts: self.slot_counts.clone(),
+            uncounted_at: self.uncounted_at,
+            entries: self.entries,
+        }
+    }
+
+    /// Writes a key that only this snapshot sees.
+    pub fn put_in_snapshot(&mut self, key: &[u8], value: Bytes) {
+        self.delta.set(key, value.into(), ());
+    }
+
+    /// Makes the last sealed layer the delta again if no snapshot shares it any more, and that is cheap.
+    #[inline]
+    fn unseal(&mut self) {
+        while self.delta.len() <= MERGED_POINTS_MAX
+            && let Some(last) = self.sealed.pop_if(|last| Arc::get_mut(last).is_some())
+        {
+            let later = std::mem::replace(&mut self.delta, Arc::unwrap_or_clone(last));
+            self.delta.absorb(later);
+        }
+    }
+
+    /// Returns the layers between the delta and RocksDB, newest first.
+    #[inline]
+    fn lower_layers(&self) -> impl Iterator<Item = &Layer<()>> {
+        let flushing = self.frozen.iter().flat_map(|job| job.layers.iter().rev());
+        self.sealed.iter().rev().chain(flushing).map(|layer| &**layer)
+    }
+
+    #[inline]
+    fn get_lower(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        self.lower_layers().find_map(|layer| match layer.get(key) {
+            Found::Here(value, ()) => Some(value),
+            Found::Below => None,
+        })
+    }
+
+    /// Returns the bytes that only snapshots keep in memory.
+    pub fn pinned_bytes(&self) -> usize {
+        self.pinned.iter().filter(|(layer, _)| layer.strong_count() > 0).map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Returns the bytes of the changes that no flush has taken yet.
+    pub fn delta_bytes(&self) -> usize {
+        self.delta.bytes() + self.sealed.iter().map(|layer| layer.bytes()).sum::<usize>()
     }
 
     /// Returns the database. A handle that is kept across a flush may be of an earlier generation, which lacks that flush.
@@ -238,10 +329,7 @@ impl GroupState {
         if let Found::Here(value, ()) = self.delta.get(key) {
             return Some(value);
         }
-        match self.frozen.as_ref()?.layer.get(key) {
-            Found::Here(value, ()) => Some(value),
-            Found::Below => None,
-        }
+        self.get_lower(key)
     }
 
     /// Adds a value that was read from RocksDB to the record cache, and returns it.
@@ -304,9 +392,8 @@ impl GroupState {
         if span.is_empty() {
             return Ok(0);
         }
-        let empty = Layer::default();
-        let frozen = self.frozen.as_ref().map_or(&empty, |job| &job.layer);
-        Layers { upper, delta: &self.delta, frozen }
+        let lower = std::iter::once(&self.delta).chain(self.lower_layers()).filter(|layer| !layer.is_empty());
+        Layers { upper, lower: lower.collect() }
             .scan(db, span, visit)
             .inspect_err(|error| self.damage.note(error))
     }
@@ -343,6 +430,7 @@ impl GroupState {
         let sessions: Vec<_> = effects.sessions().collect::<Result<_, _>>().map_err(malformed)?;
         let slots = effects.slots().map_err(malformed)?;
         let namespaces = effects.namespaces().map_err(malformed)?;
+        self.unseal();
         self.prefetch_written(effects.ops().flatten());
         let mut patched = HashMap::new();
         let mut has_ops = false;
@@ -430,10 +518,7 @@ impl GroupState {
             return;
         }
         let is_absent_below = self.delta.clearing(key).is_some()
-            || match self.frozen.as_ref().map_or(Found::Below, |job| job.layer.get(key)) {
-                Found::Here(value, ()) => value.is_none(),
-                Found::Below => self.db.get_cached(key, 0) == Some(None),
-            };
+            || self.get_lower(key).or_else(|| self.db.get_cached(key, 0)) == Some(None);
         if is_absent_below {
             self.delta.remove(key);
             key::slot_of_stored(key).zip(old).into_iter().for_each(|(slot, old)| {
@@ -490,20 +575,21 @@ impl GroupState {
 
     /// Returns the estimated bytes of state that are still in memory and will be written to the disk.
     pub fn bytes_to_flush(&self) -> u64 {
-        let frozen = self.frozen.as_ref().map_or(0, |job| job.layer.bytes());
-        (self.delta.bytes() + frozen) as u64 + self.db.memtable_bytes()
+        let lower: usize = self.lower_layers().map(Layer::bytes).sum();
+        (self.delta.bytes() + lower) as u64 + self.db.memtable_bytes()
     }
 
     /// Returns true if the delta should be flushed to RocksDB now. `bytes` is the group's share of the
     /// memory.
     pub fn wants_flush(&self, bytes: usize) -> bool {
-        !self.is_flushing() && (self.delta.bytes() >= bytes || self.delta.table_len_max() >= TABLE_KEYS)
+        let is_large = self.delta_bytes() >= bytes || self.delta.table_len_max() >= TABLE_KEYS;
+        !self.is_flushing() && (is_large || self.sealed.len() >= SEALED_MAX)
     }
 
     /// Returns true if the delta has reached twice its share of `bytes`, so that applying must wait for a
     /// flush.
     pub fn is_backlogged(&self, bytes: usize) -> bool {
-        self.delta.bytes() >= 2 * bytes
+        self.delta_bytes() >= 2 * bytes
     }
 
     /// Returns true if a flush has started and has not succeeded yet.
@@ -530,12 +616,13 @@ impl GroupState {
         }
         // The next delta is likely to get as many keys.
         let next = self.delta.successor();
-        let layer = std::mem::replace(&mut self.delta, next);
+        let mut layers = std::mem::take(&mut self.sealed);
+        layers.push(Arc::new(std::mem::replace(&mut self.delta, next)));
         let db = self.db.clone();
         let records = self.records.clone();
         let applied = self.applied.clone();
         self.frozen
-            .insert(Arc::new(FlushJob { db, records, layer, applied, is_done: Mutex::default() }))
+            .insert(Arc::new(FlushJob { db, records, layers, applied, is_done: Mutex::default() }))
             .clone()
     }
 
@@ -544,6 +631,9 @@ impl GroupState {
         if let Some(job) = self.frozen.take() {
             assert!(self.stored_index <= job.applied.index(), "a flush must not move RocksDB back");
             self.stored_index = job.applied.index();
+            self.pinned.retain(|(layer, _)| layer.strong_count() > 0);
+            let shared = job.layers.iter().filter(|layer| Arc::strong_count(layer) > 1);
+            self.pinned.extend(shared.map(|layer| (Arc::downgrade(layer), layer.bytes())));
         }
         assert!(self.stored_index <= self.applied.index(), "stored ≤ applied must hold");
     }
@@ -554,36 +644,42 @@ impl GroupState {
     }
 }
 
-/// The job of writing a frozen layer to RocksDB.
+/// The job of writing frozen layers to RocksDB.
 pub struct FlushJob {
     db: GroupDb,
     records: Option<Arc<CachedRecords>>,
-    layer: Layer<()>,
+    /// The layers, oldest first.
+    layers: Vec<Arc<Layer<()>>>,
     /// The applied record at the moment when the layer was frozen.
     pub applied: Applied,
     is_done: Mutex<bool>,
 }
 
 impl FlushJob {
-    /// Writes the layer to RocksDB in one batch, in key order, unless it is already written. Blocks the
+    /// Writes the layers to RocksDB in one batch, each in key order, unless they are already written. Blocks the
     /// thread.
     pub fn run(&self) -> Result<(), EngineError> {
         let mut is_done = self.is_done.lock();
         if *is_done {
             return Ok(());
         }
-        let mut batch = self.db.batch(self.layer.bytes());
-        for (from, to) in self.layer.cleared() {
+        let mut batch = self.db.batch(self.layers.iter().map(|layer| layer.bytes()).sum());
+        for (from, to) in self.layers.iter().flat_map(|layer| layer.cleared()) {
             batch.delete_range(from, to);
         }
-        for (key, value) in self.layer.sorted() {
-            match value {
-                Some(value) => batch.put(&key[..], value),
-                None => batch.delete(&key[..]),
+        for (at, layer) in self.layers.iter().enumerate() {
+            let later = &self.layers[at + 1..];
+            for (key, value) in layer.sorted().filter(|(key, _)| !later.iter().any(|it| it.hides(key))) {
+                match value {
+                    Some(value) => batch.put(&key[..], value),
+                    None => batch.delete(&key[..]),
+                }
             }
         }
         batch.write()?;
-        self.records.iter().for_each(|records| records.apply(&self.layer));
+        if let Some(records) = &self.records {
+            self.layers.iter().for_each(|layer| records.apply(layer));
+        }
         *is_done = true;
         Ok(())
     }

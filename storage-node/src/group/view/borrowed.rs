@@ -13,7 +13,7 @@ use topology::{SLOT_COUNT, Slot};
 
 use super::{Scope, Undo, View};
 use crate::group::{
-    loans::{Access, Breadth, Detail, changes},
+    loans::{Access, Breadth, Detail, Use, changes},
     store::{Direction, Span},
 };
 
@@ -62,6 +62,8 @@ impl View<'_> {
     }
 
     fn borrowed_name(&self, stored: &[u8]) -> Bytes {
+        // A job cannot borrow.
+        self.overlay.meter.lift();
         if self.overlay.loans.home().has_changes() {
             self.depend_on(self.progress.entry_seq);
         }
@@ -69,7 +71,10 @@ impl View<'_> {
     }
 
     #[inline]
-    fn admit_own(&mut self, stored: &[u8]) -> Result<(), StoreError> {
+    fn admit_own(&mut self, stored: &[u8], usage: Use) -> Result<(), StoreError> {
+        if self.has_holds() {
+            self.admit_held(stored, usage)?;
+        }
         if self.overlay.loans.are_own_keys_free() || key::parse_head(stored).is_none() {
             return Ok(());
         }
@@ -80,7 +85,7 @@ impl View<'_> {
     /// Checks a read. Returns the record if it is of another group, and `None` if the group's own store has the answer.
     pub(super) fn get_guarded(&mut self, stored: &[u8]) -> Result<Option<Option<Bytes>>, StoreError> {
         if !key::slot_of_stored(stored).is_some_and(|slot| self.is_foreign(slot)) {
-            return self.admit_own(stored).map(|()| None);
+            return self.admit_own(stored, Use::Read).map(|()| None);
         }
         self.get_borrowed(stored, Detail::Whole).map(Some)
     }
@@ -100,7 +105,7 @@ impl View<'_> {
     /// Checks a write, and makes it if the record is of another group. Returns true in that case.
     pub(super) fn write_guarded(&mut self, stored: &[u8], value: Option<&Bytes>) -> bool {
         if !slot_of_record(stored).is_some_and(|slot| self.is_foreign(slot)) {
-            _ = self.admit_own(stored);
+            _ = self.admit_own(stored, Use::Write);
             return false;
         }
         // The lender derives the entries of its indexes.
@@ -159,10 +164,19 @@ impl View<'_> {
             return Ok(false);
         }
         let breadth = self.breadth();
+        if breadth == Breadth::AllGroups {
+            self.overlay.meter.lift();
+        }
         self.overlay.loans.admit_all(breadth).map(|()| breadth == Breadth::AllGroups)
     }
 
     pub(super) fn change_all(&mut self, change: WideChange) -> Result<(), StoreError> {
+        if self.needs_leader() {
+            return self.fail_overfull();
+        }
+        if !self.overlay.loans.admit_all_held(Use::Write) {
+            return Err(StoreError::NotCached);
+        }
         let is_of_keys = !matches!(change, WideChange::Catalog(_));
         if self.admit_all()? {
             let undo = self.overlay.loans.change_held(change);

@@ -77,7 +77,7 @@ impl View<'_> {
             Err(Rejection::MissedKey)
         } else if self.quota_guard.is_refused() {
             Err(Rejection::Memory(rules.limits.command_bytes))
-        } else if self.progress.overfull {
+        } else if self.progress.overfull || self.overlay.meter.is_stopped() {
             Err(Rejection::EntrySize)
         } else {
             reply_bytes.map_or(Ok(()), |bytes| self.reserve_reply(bytes))
@@ -135,6 +135,7 @@ impl View<'_> {
 
     /// Rolls back all writes. Returns the latest unsettled entry that the view has read from, or 0.
     pub fn discard(mut self) -> EntrySeq {
+        self.defer_if_refused();
         self.roll_back_to(self.progress.start);
         self.overlay.latest = self.progress.latest_before;
         self.overlay.reuse(self.progress.undo);

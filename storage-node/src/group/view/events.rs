@@ -41,8 +41,8 @@ impl Events for View<'_> {
     }
 
     fn signal_modified(&mut self, head: &[u8]) {
-        if self.is_borrowed(head) {
-            // The lender tells its observers of the head records that come back.
+        if self.overlay.job.is_some() || self.is_borrowed(head) {
+            // The lender, or the evaluator, tells its observers of the head records that come back.
             let unchanged = self.get(head).ok().flatten();
             return unchanged.into_iter().for_each(|value| self.put(Bytes::copy_from_slice(head), value));
         }
@@ -56,6 +56,8 @@ impl Events for View<'_> {
     /// Makes the reply wait for the pending entry after the command found an expired key. That entry
     /// replicates the current time; before that, a new leader with a slower clock could find the key alive.
     fn record_expired_read(&mut self) {
+        // The job that holds the key may have found it alive, and may extend its life.
+        self.miss_held_key();
         self.depend_on(self.progress.entry_seq);
     }
 }
@@ -75,21 +77,29 @@ impl Accesses for View<'_> {
     fn record_write(&mut self, head: &[u8], now_ms: u64) {
         // An imported command runs at time 0.
         if now_ms > 0 && (!self.progress.rules.no_touch || self.overlay.usage.is_lrm()) {
-            self.overlay.usage.record(head, now_ms);
+            match &mut self.overlay.job {
+                Some(job) => job.note_access(head, None),
+                None => self.overlay.usage.record(head, now_ms),
+            }
         }
     }
 
     fn set_usage(&mut self, head: &[u8], now_ms: u64, usage: Usage) {
         if now_ms > 0 {
-            self.overlay.usage.set(head, now_ms, usage);
+            match &mut self.overlay.job {
+                Some(job) => job.note_access(head, Some(usage)),
+                None => self.overlay.usage.set(head, now_ms, usage),
+            }
         }
     }
 
     fn frequency(&self, head: &[u8], now_ms: u64) -> Option<u8> {
+        self.needs_leader();
         self.overlay.usage.frequency(head, now_ms)
     }
 
     fn idle_ms(&self, head: &[u8], now_ms: u64) -> u64 {
+        self.needs_leader();
         self.overlay.usage.idle_ms(head, now_ms)
     }
 }

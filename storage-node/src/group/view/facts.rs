@@ -40,6 +40,12 @@ pub(super) struct GroupFacts {
 }
 
 impl GroupFacts {
+    /// Returns the facts for the views of a job. The evaluator follows a move when it applies the job's changes.
+    pub fn for_job(&self) -> Self {
+        let Self { cluster, import, is_fenced, time_ms, .. } = *self;
+        Self { cluster, import, is_fenced, time_ms, hidden: self.hidden.clone(), ..Self::default() }
+    }
+
     #[inline]
     pub fn is_read_only(&self) -> bool {
         self.import.is_read_only() || self.is_fenced

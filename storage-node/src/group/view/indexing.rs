@@ -20,10 +20,7 @@ use topology::{SLOT_COUNT, SlotSet, slot_of};
 use super::{Pending, View};
 use crate::group::{
     EntrySeq,
-    store::{
-        memory::Found,
-        state::{Applied, GroupState},
-    },
+    store::{memory::Found, state::GroupState},
 };
 
 /// The most keys that a view refreshes at its end, and the most steps that it takes into a backlog that it has made.
@@ -46,8 +43,6 @@ pub struct Indexing {
     pub has_marks: bool,
     /// The latest entry that may have changed an index or a covered key.
     pub written_by: EntrySeq,
-    /// A log index that has the changes up to a settled entry, and the slots that the group then served.
-    needed: Option<(u64, EntrySeq, SlotSet)>,
     /// The number that the last write of a covered key has got for its document.
     last_number: u64,
     pub planted: Planted,
@@ -57,12 +52,6 @@ impl Indexing {
     fn next_number(&mut self, now_ms: u64) -> u64 {
         self.last_number = (self.last_number + 1).max(search::first_number(now_ms));
         self.last_number
-    }
-
-    /// Returns an early log index from which on a snapshot answers queries as the `applied` state does.
-    pub fn needed_index(&mut self, settled: EntrySeq, applied: &Applied) -> u64 {
-        self.needed.take_if(|(_, covered, slots)| self.written_by > *covered || *slots != applied.slots);
-        self.needed.get_or_insert_with(|| (applied.index(), settled, applied.slots.clone())).0
     }
 
     /// Forgets what is known of a system key that is written or restored.
@@ -217,6 +206,8 @@ impl View<'_> {
         let Some(mut notes) = self.progress.notes.take() else { return };
         self.overlay.indexing.written_by = self.progress.entry_seq;
         let saw_only_own = self.sees_only_own;
+        // The work on indexes is bounded, and the evaluator would also have to do it for a job.
+        let meter = std::mem::take(&mut self.overlay.meter);
         let is_handled = [effort, Effort::MarksOnly, Effort::SlotsOnly].into_iter().any(|effort| {
             self.savepoint();
             self.sees_only_own = true;
@@ -230,6 +221,7 @@ impl View<'_> {
         });
         self.progress.overfull |= !is_handled;
         self.sees_only_own = saw_only_own;
+        self.overlay.meter = meter;
         (notes.handled, notes.handled_at) = ((notes.keys.len(), notes.slots.len()), self.progress.undo.len());
         self.progress.notes = Some(notes);
     }

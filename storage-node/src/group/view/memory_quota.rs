@@ -10,6 +10,9 @@ use std::cell::{Cell, RefCell};
 use parking_lot::{Mutex, MutexGuard};
 use tikv_jemalloc_ctl::thread::{ThreadLocal, allocatedp, deallocatedp};
 
+use super::Overlay;
+use crate::group::jobs;
+
 /// The allocator's counters of all bytes that this thread has allocated and freed.
 #[derive(Clone, Copy)]
 struct Counters {
@@ -55,11 +58,6 @@ impl QuotaGuard {
         Self(())
     }
 
-    /// Applies a quota of `bytes` to a thread that may run for long. It takes no turns, for which evaluators would have to wait.
-    pub fn apart(bytes: u64) -> Self {
-        Self::begin(MemoryQuota { large: u64::MAX, ..MemoryQuota::new(bytes) })
-    }
-
     /// Returns true if the command has asked for more memory than it may have.
     pub fn is_refused(&self) -> bool {
         IS_REFUSED.get()
@@ -84,15 +82,29 @@ pub struct MemoryQuota {
     /// The thread's usage when the command began.
     floor: u64,
     bytes: u64,
-    /// The bytes from which on the command is large.
+    /// The bytes from which on the command is large, unless it is a job. Jobs [reserve](jobs::reserve) their memory instead.
     large: u64,
+    is_job: bool,
 }
 
 impl MemoryQuota {
     /// Creates a quota of `bytes` beyond the thread's current usage; 0 means no limit.
     pub fn new(bytes: u64) -> Self {
         let counters = COUNTERS.with(|counters| *counters).filter(|_| bytes > 0);
-        Self { counters, floor: counters.map_or(0, Counters::held), bytes, large: bytes / LARGE_DIVISOR }
+        Self {
+            counters,
+            floor: counters.map_or(0, Counters::held),
+            bytes,
+            large: bytes / LARGE_DIVISOR,
+            is_job: false,
+        }
+    }
+
+    /// Creates the quota of a command whose limit is `bytes`, in a view of this overlay.
+    #[inline]
+    pub fn of_view(bytes: u64, overlay: &Overlay) -> Self {
+        let quota = Self::new(bytes);
+        Self { bytes: overlay.meter.memory_bytes(bytes), is_job: overlay.job.is_some(), ..quota }
     }
 
     /// Runs `work` without counting its memory towards this quota, which must be that of the running command.
@@ -130,6 +142,8 @@ impl MemoryQuota {
         let wanted = held.saturating_add(bytes as u64);
         if wanted > self.bytes {
             IS_REFUSED.set(true);
+        } else if self.is_job {
+            jobs::reserve(wanted);
         } else if wanted > self.large {
             LARGE_COMMAND_GUARD
                 .with_borrow_mut(|guard| _ = guard.get_or_insert_with(|| LARGE_COMMAND.lock()));

@@ -9,10 +9,13 @@ mod dry_run;
 mod end;
 mod events;
 mod facts;
+mod holds;
 mod indexing;
+mod job;
 mod journaling;
 mod key_counts;
 mod memory_quota;
+mod meter;
 mod overlay;
 mod patches;
 mod pending;
@@ -31,7 +34,7 @@ use std::{cell::Cell, time::Duration};
 
 use bytes::Bytes;
 use datatypes::kv::{Kv, KvMut, Savepoints, Splice, StoreError, Visit};
-use datatypes::{Admitted, Borrowed, Coverage, DatabaseMap, ScanContext, WideChange, WriteView};
+use datatypes::{Admitted, Borrowed, Coverage, DatabaseMap, ScanContext, WideChange, WriteView, key::Parts};
 use smallvec::SmallVec;
 use topology::{Format, Slot, SlotSet};
 
@@ -39,7 +42,8 @@ use self::{
     cause::Rules,
     change_set::ChangeSet,
     indexing::{Effort, Notes},
-    memory_quota::MemoryQuota,
+    memory_quota::{MemoryQuota, QuotaGuard},
+    meter::READ_BYTES_PER_UNIT,
     overlay::{Overlay, Tag},
     undo::{RollbackPoint, Undo},
 };
@@ -49,7 +53,8 @@ pub use self::{
     dry_run::DryRun,
     end::Rejection,
     facts::ClusterFacts,
-    memory_quota::QuotaGuard,
+    job::{Access, Job},
+    meter::{Meter, Stop, WRITTEN_BYTES_PER_UNIT},
     overlay::{DiskReads, Lookups},
     pending::{BatchStart, EntryHeader, Extent, Pending, SealedEntry},
     scope::{Scope, reach},
@@ -57,7 +62,8 @@ pub use self::{
 };
 use super::{
     EntrySeq,
-    loans::Detail,
+    jobs::Stage,
+    loans::{Detail, Use},
     store::{
         Span,
         counts::index_of,
@@ -100,6 +106,8 @@ pub struct View<'a> {
     request: Option<&'a Bytes>,
     /// True if the command has changed the databases of other groups, and now changes the group's own.
     sees_only_own: bool,
+    /// The last key that the command has read although a job holds it.
+    held_key: Option<Bytes>,
 }
 
 /// The part of a view that lasts while its script is paused, or while the commands of its transaction run. Meanwhile
@@ -185,7 +193,8 @@ impl<'a> View<'a> {
         effects: &'a mut EffectsBuilder,
         changes: &'a mut ChangeSet,
     ) -> Self {
-        let quota = MemoryQuota::new(progress.rules.limits.command_bytes);
+        let quota = MemoryQuota::of_view(progress.rules.limits.command_bytes, overlay);
+        overlay.job.iter_mut().flat_map(|job| &mut job.stage).for_each(Stage::begin_command);
         Self {
             progress,
             marks: Vec::new(),
@@ -197,6 +206,7 @@ impl<'a> View<'a> {
             scope: Scope::Group,
             request: None,
             sees_only_own: false,
+            held_key: None,
             state,
             overlay,
             effects,
@@ -219,6 +229,17 @@ impl<'a> View<'a> {
     pub fn pause(self) -> Progress {
         assert!(self.marks.is_empty(), "within a command");
         self.progress
+    }
+
+    pub fn meter(&self) -> &Meter {
+        &self.overlay.meter
+    }
+
+    /// Makes a command that may be deferred a long one if it has needed more memory than a short one gets.
+    fn defer_if_refused(&self) {
+        if self.overlay.meter.is_short() && self.quota_guard.is_refused() {
+            self.overlay.meter.stop(Stop::Long);
+        }
     }
 
     /// Fails a read because the command has exceeded its memory quota or the entry's size, and will be rolled
@@ -286,14 +307,17 @@ impl<'a> View<'a> {
     /// Returns true if the command may write `bytes` more, and otherwise marks it as overfull.
     #[inline]
     fn admit_write(&mut self, bytes: usize) -> bool {
-        let fits = self.effects.has_room(bytes) && self.batch_has_room(bytes) && !self.quota.is_used_up();
+        let fits = self.effects.has_room(bytes)
+            && self.batch_has_room(bytes)
+            && !self.quota.is_used_up()
+            && self.overlay.meter.spend(1 + bytes / WRITTEN_BYTES_PER_UNIT);
         self.progress.overfull |= !fits;
         fits
     }
 
     /// Stores a value, which `is_edited` if it was made from the key's old one.
     fn store(&mut self, key: Bytes, value: Bytes, is_edited: bool) {
-        if self.is_guarded() && self.write_guarded(&key, Some(&value)) {
+        if self.is_guarded() && (self.write_guarded(&key, Some(&value)) || self.put_staged(&key, &value)) {
             return;
         }
         let patch = self.patch(&key, &value, is_edited);
@@ -338,7 +362,7 @@ impl<'a> View<'a> {
 
 impl Kv for View<'_> {
     fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        if self.progress.overfull || self.quota.is_used_up() {
+        if self.progress.overfull || self.quota.is_used_up() || !self.overlay.meter.spend(1) {
             return self.fail_overfull();
         }
         if self.is_guarded()
@@ -363,12 +387,23 @@ impl Kv for View<'_> {
                 self.memory_bytes_left -= value.as_ref().map_or(0, Bytes::len);
                 value
             }
+            Found::Below
+                if self.overlay.job.is_some()
+                    && let Some(staged) = self.get_staged(key)? =>
+            {
+                staged
+            }
             Found::Below if self.request.is_some() && datatypes::key::parse_head(key).is_some() => {
                 self.state.get_once(key).map_err(|error| self.unreadable(error))?
             }
             Found::Below => self.state.get(key).map_err(|error| self.unreadable(error))?,
         };
         self.overlay.lengths.replace(key, value.as_ref().map(Bytes::len));
+        if let Some(long) = value.as_ref().filter(|value| value.len() >= READ_BYTES_PER_UNIT)
+            && !self.overlay.meter.spend(long.len() / READ_BYTES_PER_UNIT)
+        {
+            return self.fail_overfull();
+        }
         if self.is_from_wait_queue() {
             self.overlay.loans.count_read(value.as_ref().map_or(0, Bytes::len));
         }
@@ -416,6 +451,7 @@ impl Kv for View<'_> {
         let lender = self.overlay.loans.lender();
         self.hidden_slots().is_some_and(|hidden| hidden.contains(datatypes::key::slot_of_head(head)))
             || lender.has_loans() && lender.home_of(&self.own_name(head)).is_some()
+            || self.has_holds() && self.is_held(head, Use::Write)
     }
 
     fn is_borrowed(&self, head: &[u8]) -> bool {
@@ -448,7 +484,7 @@ impl KvMut for View<'_> {
             return;
         }
         // Delete even if the entry is full, so that a loop that deletes until nothing is left terminates.
-        self.progress.overfull |= !self.effects.has_room(key.len());
+        self.progress.overfull |= !self.effects.has_room(key.len()) || !self.overlay.meter.spend(1);
         self.resize(&key, None);
         let tag = self.tag();
         self.effects.delete(&key);
@@ -464,6 +500,10 @@ impl KvMut for View<'_> {
         }
     }
 
+    fn begin_collection(&mut self, parts: Parts) {
+        self.stage().into_iter().for_each(|stage| stage.begin_value(&parts));
+    }
+
     fn delete_range(&mut self, from: Bytes, to: Bytes) {
         if from >= to {
             return;
@@ -473,13 +513,19 @@ impl KvMut for View<'_> {
         {
             return self.delete_borrowed(&from, &to);
         }
+        if self.is_guarded() && self.has_holds() {
+            _ = self.admit_held(&from, Use::Write);
+        }
         if let Some(staged) = self.overlay.facts.staged.take_if(|_| self.progress.rules.follows_move) {
             staged.deletions(&from, &to).into_iter().for_each(|(from, to)| self.delete_range(from, to));
             self.overlay.facts.staged = Some(staged);
             return;
         }
         let collection = datatypes::key::collection_of_range(&from, &to);
-        if collection.is_some() && self.delete_if_few(&from, &to) {
+        if collection.is_some() && self.overlay.job.is_none() && self.delete_if_few(&from, &to) {
+            return;
+        }
+        if datatypes::key::spans_heads(&from) && self.needs_leader() {
             return;
         }
         match collection {
@@ -536,6 +582,8 @@ impl KvMut for View<'_> {
 impl Savepoints for View<'_> {
     fn savepoint(&mut self) {
         self.sees_only_own = false;
+        self.held_key = None;
+        self.stage().into_iter().for_each(Stage::begin_command);
         let now = RollbackPoint::now(&self.progress.undo, self.effects, self.changes, self.overlay);
         self.marks.push((now, self.progress.counts.clone(), self.progress.overfull));
     }
@@ -558,6 +606,7 @@ impl Savepoints for View<'_> {
         self.roll_back_to(point);
         self.progress.counts = counts;
         self.progress.overfull = overfull;
+        self.defer_if_refused();
         self.quota_guard.set_refused(false);
     }
 
@@ -582,7 +631,7 @@ impl Savepoints for View<'_> {
     }
 
     fn is_overfull(&self) -> bool {
-        self.progress.overfull || self.quota_guard.is_refused()
+        self.progress.overfull || self.quota_guard.is_refused() || self.overlay.meter.is_stopped()
     }
 
     fn exceeded_memory(&self) -> Option<u64> {
@@ -610,6 +659,10 @@ impl ScanContext for View<'_> {
     }
 
     fn admit_keys(&mut self, is_needed: &dyn Fn(&[u8]) -> bool) -> Result<Admitted, StoreError> {
+        // The indexes lack the changes of a job until the evaluator applies them.
+        if self.stage().is_some() && self.needs_leader() {
+            return self.fail_overfull();
+        }
         let time_ms = self.overlay.loans.admit_search(is_needed)?;
         self.update_indexes(Effort::All);
         let slots = match self.scope {
@@ -645,6 +698,10 @@ impl ScanContext for View<'_> {
     fn stopwatch(&self) -> Box<dyn Fn() -> Duration> {
         let begun = tokio::time::Instant::now();
         Box::new(move || begun.elapsed())
+    }
+
+    fn search_timeout(&self) -> Duration {
+        self.overlay.job.as_ref().map_or(Duration::MAX, |job| job.search_timeout)
     }
 
     fn save_bookmark(&mut self, number: u64, key: &[u8]) {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use datatypes::DatabaseMap;
 
 use super::{
-    Progress, UNDO_KEPT_MAX, Undo, UsageTable, Written,
+    Job, Meter, Progress, UNDO_KEPT_MAX, Undo, UsageTable, Written,
     cursor_cache::CursorCache,
     facts::GroupFacts,
     indexing::{Indexing, is_of_search},
@@ -79,6 +79,9 @@ pub struct Overlay {
     pub has_swapped: bool,
     pub(super) facts: GroupFacts,
     pub(super) disk: DiskReads,
+    pub(super) meter: Meter,
+    /// Present in the overlay of a job.
+    pub(super) job: Option<Box<Job>>,
     /// An empty undo log whose allocation the next command reuses.
     pub(super) undo: Vec<Undo>,
     /// The view of the MULTI … EXEC that is running. It takes over the undo log of each command that ends.

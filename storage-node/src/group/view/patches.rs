@@ -76,6 +76,9 @@ impl Overlay {
         span: Span<'_>,
         visit: &mut Visit<'_>,
     ) -> Result<u64, EngineError> {
+        if let Some(job) = &self.job {
+            return job.scan(state, &self.layer, span, visit);
+        }
         if self.latest_patch <= self.counts.settled {
             return state.scan(&self.layer, span, visit);
         }
@@ -142,7 +145,7 @@ impl View<'_> {
         value: &'v [u8],
         is_edited: bool,
     ) -> Option<(Patch<'v>, usize)> {
-        if value.len() < PATCHED_MIN || self.overlay.lengths.is_absent(key) {
+        if value.len() < PATCHED_MIN || self.overlay.lengths.is_absent(key) || self.overlay.job.is_some() {
             return None;
         }
         let (old, earlier) = match self.overlay.layer.get(key) {

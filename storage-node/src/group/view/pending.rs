@@ -5,7 +5,7 @@ use bytes::Bytes;
 use datatypes::ReadView;
 
 use super::{
-    Cause, DiskReads, DryRun, Lookups, Overlay, Progress, Rejection, UsageTable, View, Written,
+    Cause, DiskReads, DryRun, Lookups, Meter, Overlay, Progress, Rejection, UsageTable, View, Written,
     cause::Rules,
     change_set::{ChangeMark, ChangeSet},
     read_stamps::ReadStamps,
@@ -13,7 +13,7 @@ use super::{
 use crate::group::{
     EntrySeq,
     journal::Journal,
-    loans::Loans,
+    loans::{Holds, Loans},
     observers::{Changes, Notifications},
     store::{
         effects::{EffectsBuilder, Mark},
@@ -117,6 +117,11 @@ impl Pending {
         std::mem::replace(&mut self.overlay.disk, disk)
     }
 
+    #[inline]
+    pub fn meter(&self) -> &Meter {
+        &self.overlay.meter
+    }
+
     /// Limits the memory of the scan cache, in bytes.
     pub fn limit_scan_cache(&mut self, bytes: usize) {
         self.overlay.scan_cache.bytes_max = bytes;
@@ -147,11 +152,6 @@ impl Pending {
     /// Returns the current sequence number of the pending entry.
     pub fn entry_seq(&self) -> EntrySeq {
         self.entry_seq
-    }
-
-    /// Returns the latest settled entry.
-    pub fn settled(&self) -> EntrySeq {
-        self.overlay.counts.settled
     }
 
     /// Returns the latest entry that has effects: the pending one, or the one before if that is empty.
@@ -217,6 +217,11 @@ impl Pending {
     /// Returns true if the suspended script waits for records of other groups.
     pub fn awaits_records(&self) -> bool {
         self.overlay.loans.awaits_records()
+    }
+
+    #[inline]
+    pub fn holds(&self) -> &Holds {
+        self.overlay.loans.holds()
     }
 
     pub fn has_lent(&self) -> bool {

@@ -10,7 +10,7 @@ use datatypes::{
 };
 
 use super::{
-    DiskReads, View,
+    DiskReads, READ_BYTES_PER_UNIT, View,
     scan_cache::{Gap, Pair, Pairs},
 };
 use crate::group::store::{
@@ -28,6 +28,9 @@ const CACHED_BYTES_MAX: usize = 256 << 10;
 const PASSED_MIN: u64 = if cfg!(test) { 1 } else { 64 };
 /// The number of deleted keys whose passing costs as much as looking up a value that the cache does not hold.
 const PASSED_PER_LOOKUP: usize = if cfg!(test) { 0 } else { 16 };
+
+/// The units of work that the beginning of a scan counts as.
+const SEEK_UNITS: usize = 2;
 
 /// The most keys of a deleted range that are deleted one by one.
 const FEW_KEYS: usize = if cfg!(test) { 2 } else { 32 };
@@ -49,7 +52,7 @@ impl View<'_> {
     }
 
     pub(super) fn scan_own(&mut self, span: Span<'_>, visit: &mut Visit<'_>) -> Result<(), StoreError> {
-        if self.progress.overfull {
+        if self.progress.overfull || !self.overlay.meter.spend(SEEK_UNITS) {
             return self.fail_overfull();
         }
         if self.overlay.disk != DiskReads::Allowed {
@@ -58,17 +61,25 @@ impl View<'_> {
         if !self.overlay.layer.is_empty() {
             self.depend_on(self.overlay.latest_in(span.from, span.to));
         }
+        let is_staged = self.overlay.job.is_some() && self.prepare_staged(span.from)?;
         // Only what the visits allocate is the command's. RocksDB's blocks are as long as any pair near the range.
         let mut quota = self.quota;
         let mut usage = self.quota.usage();
         let mut over_quota = false;
-        let scanned = self.scan_cache_and_gaps(span, &mut |key: &[u8], value: &[u8]| {
+        let meter = std::mem::take(&mut self.overlay.meter);
+        let mut metered = |key: &[u8], value: &[u8]| {
             quota.exempt_since(usage);
-            over_quota = quota.is_used_up();
+            over_quota = quota.is_used_up() || !meter.spend(1 + value.len() / READ_BYTES_PER_UNIT);
             let flow = if over_quota { ControlFlow::Break(()) } else { visit(key, value) };
             usage = quota.usage();
             flow
-        });
+        };
+        let scanned = if is_staged {
+            self.scan_staged(span, &mut metered)
+        } else {
+            self.scan_cache_and_gaps(span, &mut metered)
+        };
+        self.overlay.meter = meter;
         quota.exempt_since(usage);
         self.quota = quota;
         scanned?;

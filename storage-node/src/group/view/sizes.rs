@@ -57,6 +57,7 @@ impl View<'_> {
     pub(super) fn resize(&mut self, stored: &[u8], length: Option<usize>) {
         let Some(slot) = key::slot_of_stored(stored) else { return };
         let before = match self.overlay.lengths.replace(stored, length) {
+            _ if self.overlay.job.is_some() => return,
             Some(known) => Ok(known),
             None => match self.overlay.layer.get(stored) {
                 Found::Here(held, tag) => Ok(held.map(|held| tag.length_of(&held))),
@@ -74,7 +75,7 @@ impl View<'_> {
     /// Records the change of size for a range of keys that is about to be deleted.
     pub(super) fn resize_range(&mut self, from: &[u8], to: &[u8]) {
         self.overlay.lengths.clear();
-        let Some(slot) = key::slot_of_stored(from) else { return };
+        let Some(slot) = key::slot_of_stored(from).filter(|_| self.overlay.job.is_none()) else { return };
         let first = slot.number();
         let end = key::slot_of_stored(to).map_or(SLOT_COUNT, |slot| slot.number());
         if from.len() == 2 && to.len() == 2 {

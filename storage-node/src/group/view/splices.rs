@@ -44,9 +44,10 @@ impl View<'_> {
     /// Splices `old`, which is the value of a part.
     pub(super) fn splice_part(&mut self, key: Bytes, old: Bytes, splices: &[Splice]) {
         let facts = &self.overlay.facts;
-        if !self.is_guarded() && facts.staged.is_none() && facts.separation.is_none() {
+        let is_job = self.overlay.job.is_some();
+        if (is_job || !self.is_guarded()) && facts.staged.is_none() && facts.separation.is_none() {
             match self.overlay.layer.peek(&key).map(|(_, tag)| *tag) {
-                None if self.patch_committed(&key, &old, splices) => return,
+                None if !is_job && self.patch_committed(&key, &old, splices) => return,
                 Some(tag)
                     if tag.entry_seq == self.progress.entry_seq
                         && self.effects.is_shared(tag.position)

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     engine::{Engine, EngineError},
-    group::{GroupState, move_record::MoveRecord, stored_libraries, stored_scripts},
+    group::{GroupState, drop_staged, move_record::MoveRecord, stored_libraries, stored_scripts},
     transfer::{
         closed::{Closed, ClosedGroup},
         pages::{Kind, Page, Pair},
@@ -80,6 +80,7 @@ impl Rebuilt {
         rebuilt.flush()?;
         let record = rebuilt.move_record()?;
         drop_hidden(rebuilt.state.db(), &record).map_err(|error| rebuilt.unreadable(error))?;
+        drop_staged(rebuilt.state.db()).map_err(|error| rebuilt.unreadable(error))?;
         match bring_home(rebuilt.state.db()).map_err(|error| rebuilt.unreadable(error))? {
             true => Ok(rebuilt),
             false => Err(rebuilt.inconsistent("it lists a renamed value that it does not have")),

@@ -43,6 +43,8 @@ const PROCESSOR_TIME_MAX: Duration = Duration::from_secs(300);
 const STANDSTILL_MAX: Duration = Duration::from_secs(120);
 /// The values of `bundle_commands` that the seeds take in turn. Their count shares no factor with the period of the layouts.
 const BUNDLE_COMMANDS: [u16; 5] = [0, 1, 4, 1, 8];
+/// The values of `short_work` that the seeds take in turn. With 1, every command that can be a job is one.
+const SHORT_WORK: [u64; 7] = [64, 64, 12, 64, 1, 64, 3];
 const HANGS: i32 = 3;
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -127,6 +129,7 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
         None if pipelines => BUNDLE_COMMANDS[seed as usize % BUNDLE_COMMANDS.len()],
         None => 0,
     };
+    let short_work = SHORT_WORK[if fault.is_some() { 0 } else { seed as usize % SHORT_WORK.len() }];
     if let Some(fault) = fault {
         let (bug, provoking) = match fault.as_str() {
             "stale-read" => (Bug::StaleRead, Menu::Partitions),
@@ -152,6 +155,8 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
             "unindexed-return" => (Bug::UnindexedReturn, Menu::Mixed),
             "search-in-hidden-slots" => (Bug::SearchInHiddenSlots, Menu::Mixed),
             "early-snapshot" => (Bug::EarlySnapshot, Menu::Mixed),
+            "unheld-source" => (Bug::UnheldSource, Menu::Mixed),
+            "forgotten-staging" => (Bug::ForgottenStaging, Menu::Mixed),
             other => bail!("no fault is called {other}"),
         };
         planted = Planted::new(bug);
@@ -187,7 +192,19 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
     let moves = arguments.value("--moves")?.is_some_and(|word| word == "yes");
     arguments.end()?;
     let menu = menu.unwrap_or(if moves { Menu::Mixed } else { Menu::All });
-    Ok(Plan { seed, storm_ms, calm_ms, layout, menu, moves, pipelines, bundle_commands, planted, trace_file })
+    Ok(Plan {
+        seed,
+        storm_ms,
+        calm_ms,
+        layout,
+        menu,
+        moves,
+        pipelines,
+        bundle_commands,
+        short_work,
+        planted,
+        trace_file,
+    })
 }
 
 fn run_suite(arguments: Vec<String>) -> anyhow::Result<ExitCode> {

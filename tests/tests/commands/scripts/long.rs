@@ -45,7 +45,7 @@ async fn keys_elsewhere(cluster: &TestCluster, key: &str) -> Vec<String> {
 
 // covers: R1
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_long_script_keeps_nobody_but_its_group_waiting() {
+async fn a_long_script_keeps_no_other_group_waiting() {
     let cluster = TestCluster::start_with(cluster::three_groups).await;
     let mut clients = open_all(&cluster).await;
     let mut others = keys_elsewhere(&cluster, "long").await;
@@ -60,7 +60,7 @@ async fn a_long_script_keeps_nobody_but_its_group_waiting() {
         }
     }
     assert!(!script.is_finished(), "the others were answered meanwhile");
-    // A command on the script's group waits for the script and sees its writes.
+    // A write to the script's key waits for the script and sees its writes.
     assert_eq!(call(&mut clients[2], &["INCR", "long"]).await, "2");
     assert_eq!(script.await.unwrap(), "1");
 }
@@ -75,7 +75,15 @@ async fn a_script_is_stopped_through_any_proxy_and_leaves_nothing() {
     assert_eq!(call(&mut clients[0], &["CONFIG", "GET", "busy-reply-*"]).await, "[busy-reply-threshold 10]");
     let endless = "redis.call('SET', KEYS[1], 1) while true do pcall(function() while true do end end) end";
     let script = begin(addresses[0].clone(), &["EVAL", endless, "1", "k"]);
-    refused_in_the_end(&mut clients[0], BUSY).await;
+    refused_in_the_end(&mut clients[0], &["DEL", "k"], BUSY).await;
+    assert_eq!(call(&mut clients[0], &["GET", "k"]).await, "nil");
+    assert_eq!(call(&mut clients[1], &["SCRIPT", "KILL"]).await, "OK");
+    assert!(script.await.unwrap().starts_with(KILLED));
+
+    // A script that flushes a database is no job, and so blocks all commands.
+    let script =
+        begin(addresses[0].clone(), &["EVAL", &format!("redis.call('FLUSHDB') {endless}"), "1", "k"]);
+    refused_in_the_end(&mut clients[0], &["PING"], BUSY).await;
     assert_eq!(call(&mut clients[0], &["GET", "k"]).await, BUSY);
     assert_eq!(call(&mut clients[0], &["MULTI"]).await, "OK");
     assert_eq!(call(&mut clients[0], &["GET", "k"]).await, BUSY);
@@ -97,23 +105,23 @@ async fn a_script_is_stopped_through_any_proxy_and_leaves_nothing() {
 
     let library = "#!lua name=long\nredis.register_function('endless', function() while true do end end)";
     assert_eq!(call(&mut clients[2], &["FUNCTION", "LOAD", library]).await, "long");
-    let function = begin(addresses[0].clone(), &["FCALL", "endless", "0"]);
-    refused_in_the_end(&mut clients[0], BUSY_FUNCTION).await;
+    let function = begin(addresses[0].clone(), &["FCALL", "endless", "1", "k"]);
+    refused_in_the_end(&mut clients[0], &["DEL", "k"], BUSY_FUNCTION).await;
     assert_eq!(call(&mut clients[2], &["SCRIPT", "KILL"]).await, BUSY_FUNCTION);
     assert_eq!(call(&mut clients[2], &["FUNCTION", "KILL"]).await, "OK");
     let stopped = function.await.unwrap();
     assert!(stopped.starts_with(KILLED), "{stopped}");
 }
 
-/// Waits until PING fails with the error `refusal`.
-async fn refused_in_the_end(client: &mut Connection, refusal: &str) {
+/// Waits until a command fails with the error `refusal`.
+async fn refused_in_the_end(client: &mut Connection, command: &[&str], refusal: &str) {
     let begun = tokio::time::Instant::now();
     loop {
-        let said = call(client, &["PING"]).await;
+        let said = call(client, command).await;
         if said == refusal {
             return;
         }
-        assert!(said == "PONG" && begun.elapsed() < TIMEOUT, "{said}");
+        assert!(!said.starts_with('-') && begun.elapsed() < TIMEOUT, "{said}");
     }
 }
 

@@ -244,27 +244,26 @@ async fn commands_that_wait_for_an_endless_script_get_busy_at_every_server_and_t
         play(&mut others[0], "CONFIG SET busy-reply-threshold 3000 => OK").await;
         let script = "while true do end";
         sender.write(&[encode(["EVAL", script, "1", "k"]), encode(["INCR", "k"])].concat()).await.unwrap();
-        wait::until_true("the script runs", TIMEOUT, async || {
-            run(&mut others[0], "FUNCTION STATS").await.contains(script)
-        })
-        .await;
-        let commands = ["GET k", "INCR k", "INCR k", "MSET k 9 a 9 b 9"];
+        wait::until_true("the script runs", TIMEOUT, async || has_run_for(&mut others[0], 400).await).await;
+        let commands = ["DEL k", "INCR k", "INCR k", "MSET k 9 {k}a 9"];
         for reply in
             join_all(others.iter_mut().zip(commands).map(|(client, command)| run(client, command))).await
         {
             assert!(reply.starts_with("-BUSY Redis is busy running a script"), "{reply}");
         }
-        // This server has sent the group nothing.
-        wait::until_true("PING is refused", TIMEOUT, async || {
-            run(&mut others[4], "PING").await.starts_with("-BUSY")
-        })
-        .await;
+        play(&mut others[4], "PING => PONG\nGET k => nil").await;
         let digest = "694a5fe1ddb97a4c6a1bf299d9537c7d3d0f84e7";
         until_doctor_says(&hosts, 2, &[digest, "of the user team at", "SCRIPT KILL"]).await;
         assert_eq!(run(&mut others[4], "SCRIPT KILL").await, "OK");
         assert!(sender.read().await.unwrap().to_string().starts_with("-ERR Script killed"));
         assert_eq!(sender.read().await.unwrap().int(), Some(1), "no command that got BUSY was executed");
     }
+}
+
+async fn has_run_for(client: &mut Connection, least_ms: u64) -> bool {
+    let stats = run(client, "FUNCTION STATS").await;
+    let ran_ms = stats.split_once("duration_ms ").and_then(|(_, rest)| rest.split(']').next()?.parse().ok());
+    ran_ms.is_some_and(|ms: u64| ms >= least_ms)
 }
 
 /// Sends each client's requests while the server is stopped, so that they meet in one batch.
@@ -290,17 +289,13 @@ async fn no_command_that_arrives_together_with_an_endless_script_waits_for_it() 
         play(&mut operator, "CONFIG SET busy-reply-threshold 1000 => OK\nSET k 0 => OK").await;
         let mut watcher = hosts.client(1).await;
         let mut late = join_all([1; 3].map(|host| hosts.client(host))).await;
-        let script = "redis.call('INCR', KEYS[1]) while true do end";
+        // A script that asks for an idle time is no job, and so blocks all commands.
+        let script =
+            "redis.call('OBJECT', 'IDLETIME', KEYS[1]) redis.call('INCR', KEYS[1]) while true do end";
         let request = |at| if at == 10 { encode(["EVAL", script, "1", "k"]) } else { encode(["INCR", "k"]) };
         let mut others = send_together(&hosts, (0..21).map(request)).await;
         let mut sender = others.remove(10);
-        wait::until_true("the script runs, and has no need to give way", TIMEOUT, async || {
-            let stats = run(&mut operator, "FUNCTION STATS").await;
-            let ran_ms =
-                stats.split_once("duration_ms ").and_then(|(_, rest)| rest.split(']').next()?.parse().ok());
-            ran_ms.is_some_and(|ms: u64| ms >= 400)
-        })
-        .await;
+        wait::until_true("the script runs", TIMEOUT, async || has_run_for(&mut operator, 400).await).await;
         let of_several_steps =
             ["BLPOP {k}list 0", "SCRIPT LOAD return(1)", &format!("EVALSHA {} 1 k", "0".repeat(40))];
         let asked = late.iter_mut().zip(of_several_steps).map(|(client, command)| run(client, command));
@@ -325,7 +320,7 @@ async fn no_command_that_arrives_together_with_an_endless_script_waits_for_it() 
 }
 
 #[tokio::test]
-async fn long_scripts_that_give_way_take_effect_once_and_in_the_order_of_their_pipelines() {
+async fn long_scripts_of_one_batch_take_effect_once_and_in_the_order_of_their_pipelines() {
     let script = "redis.call('APPEND', KEYS[1], 'b') local begun = os.clock() \
                   while os.clock() - begun < 0.15 do end return redis.call('GET', KEYS[1])";
     for groups in ["1", "3"] {

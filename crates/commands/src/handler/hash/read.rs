@@ -3,10 +3,11 @@
 use std::ops::ControlFlow;
 
 use datatypes::ReadView;
-use resp::{Aggregate, Bulks, Reply};
+use resp::{Aggregate, Reply};
 
 use super::super::{Outcome, bulk_or_null, count, flag};
 use super::fields;
+use crate::handler::items::Items;
 use crate::{Args, Cx};
 
 pub fn hget(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
@@ -40,17 +41,17 @@ pub fn hlen(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 pub fn hgetall(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     collect(kv, args, cx, Aggregate::Map, |found, name, value| {
-        found.push(name);
-        found.push(value);
+        found.push_string(name);
+        found.push_string(value);
     })
 }
 
 pub fn hkeys(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    collect(kv, args, cx, Aggregate::Array, |found, name, _| found.push(name))
+    collect(kv, args, cx, Aggregate::Array, |found, name, _| found.push_string(name))
 }
 
 pub fn hvals(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    collect(kv, args, cx, Aggregate::Array, |found, _, value| found.push(value))
+    collect(kv, args, cx, Aggregate::Array, |found, _, value| found.push_string(value))
 }
 
 fn collect(
@@ -58,12 +59,12 @@ fn collect(
     args: &Args<'_>,
     cx: &Cx,
     aggregate: Aggregate,
-    show: impl Fn(&mut Bulks, &[u8], &[u8]),
+    show: impl Fn(&mut Items, &[u8], &[u8]),
 ) -> Outcome {
-    let mut found = Bulks::default();
+    let mut found = Items::new(cx);
     fields(kv, args, cx)?.each(kv, &mut |name, value| {
         show(&mut found, name, value);
         ControlFlow::Continue(())
     })?;
-    Ok(Reply::Bulks(aggregate, found))
+    Ok(found.into_reply(aggregate))
 }

@@ -5,11 +5,12 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use datatypes::{Coverage, ReadView, SLOT_COUNT, WideChange, WriteView, glob, slots};
-use resp::{Aggregate, Bulks, Reply};
+use resp::{Aggregate, Reply};
 use search::Catalog;
 
 use super::super::Outcome;
 use crate::args::is;
+use crate::handler::items::Items;
 use crate::{Args, CommandError, Cx};
 
 pub fn dbsize(kv: &mut dyn ReadView, _: &Args<'_>, cx: &Cx) -> Outcome {
@@ -24,14 +25,14 @@ pub fn keys(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let slot_arg = |at| u16::try_from(args.int(at)?).map_err(|_| CommandError::InvalidSlot);
     let (from, end) = if args.from(1).is_empty() { (0, SLOT_COUNT) } else { (slot_arg(1)?, slot_arg(2)?) };
     let scope = kv.scope();
-    let mut found = Bulks::default();
+    let mut found = Items::new(cx);
     slots::walk(kv, &scope, (from..end, b""), cx.db, cx.now_ms, &mut |head, kind| {
         if kind.is_some() && glob::matches(pattern, head.key) {
-            found.push(head.key);
+            found.push_string(head.key);
         }
         ControlFlow::Continue(())
     })?;
-    Ok(Reply::Bulks(Aggregate::Array, found))
+    Ok(found.into_reply(Aggregate::Array))
 }
 
 /// Executes `FLUSHDB [ASYNC | SYNC]`. Both modes are the same here, because deleting a key range is cheap.

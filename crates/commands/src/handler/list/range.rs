@@ -4,10 +4,11 @@ use std::ops::{ControlFlow, Range};
 
 use datatypes::list::End;
 use datatypes::{Event, ReadView, WriteView};
-use resp::{Aggregate, Bulks, Reply};
+use resp::{Aggregate, Reply};
 
 use super::super::{Outcome, bulk_or_null, keyspace};
 use super::{absolute, edit, list, position};
+use crate::handler::items::Items;
 use crate::{Args, Cx};
 
 pub fn llen(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
@@ -28,14 +29,14 @@ pub fn lrange(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let stop = args.int(2)?;
     let Some(mut list) = list(kv, args, cx)? else { return Ok(Reply::Array(Vec::new())) };
     let range = range(start, stop, list.len());
-    let mut found = Bulks::default();
+    let mut found = Items::new(cx);
     if !range.is_empty() {
         list.each(kv, range.start, End::Front, &mut |index, item| {
-            item.with_text(|text| found.push(text));
+            item.with_text(|text| found.push_string(text));
             if index + 1 < range.end { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
     }
-    Ok(Reply::Bulks(Aggregate::Array, found))
+    Ok(found.into_reply(Aggregate::Array))
 }
 
 /// Executes `LTRIM key start stop`; both ends are inclusive.

@@ -6,9 +6,10 @@ use std::ops::ControlFlow;
 
 use datatypes::collection::{Combination, Operation};
 use datatypes::{Elements, Event, ReadView, Type, WriteView};
-use resp::{Aggregate, Bulks, Reply};
+use resp::Aggregate;
 
 use super::super::{Outcome, count, elements, keyspace, remove};
+use crate::handler::items::Items;
 use crate::{Args, CommandError, Cx};
 
 pub fn sinter(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
@@ -37,12 +38,12 @@ pub fn sdiffstore(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
 
 fn combine_and_reply(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx, operation: Operation) -> Outcome {
     let sets = sets(kv, args.all(), operation, cx)?;
-    let mut members = Bulks::default();
+    let mut members = Items::new(cx);
     Combination::new(operation, &sets)?.each(kv, &mut |member| {
-        members.push(member.name);
+        members.push_string(member.name);
         ControlFlow::Continue(())
     })?;
-    Ok(Reply::Bulks(Aggregate::Set, members))
+    Ok(members.into_reply(Aggregate::Set))
 }
 
 /// Stores the combined sets at the first key, replacing its value; an empty result deletes the key.

@@ -3,10 +3,11 @@
 use std::ops::ControlFlow;
 
 use datatypes::ReadView;
-use resp::{Aggregate, Bulks, Reply};
+use resp::{Aggregate, Reply};
 
 use super::super::{Outcome, flag};
 use super::members;
+use crate::handler::items::Items;
 use crate::{Args, Cx};
 
 pub fn scard(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
@@ -29,10 +30,10 @@ pub fn smismember(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
 }
 
 pub fn smembers(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
-    let mut all = Bulks::default();
+    let mut all = Items::new(cx);
     members(kv, args, cx)?.each(kv, &mut |member, _| {
-        all.push(member);
+        all.push_string(member);
         ControlFlow::Continue(())
     })?;
-    Ok(Reply::Bulks(Aggregate::Set, all))
+    Ok(all.into_reply(Aggregate::Set))
 }

@@ -9,7 +9,7 @@ use datatypes::stream::{Consumer, Group, Pending, Stream, StreamId};
 use resp::Reply;
 
 use super::info::{Field, field, number, progress};
-use super::{show_entries, show_id};
+use super::{show_entry, show_id};
 use crate::CommandError;
 
 /// Returns the `entries` and `groups` fields of XINFO STREAM FULL, with at most `max_count` entries in each list
@@ -24,7 +24,10 @@ pub(super) fn fields(
     for (name, group) in stream.groups(kv)? {
         groups.push(show_group(kv, stream, name, &group, max_count)?);
     }
-    Ok([field("entries", show_entries(entries)), field("groups", Reply::Array(groups))])
+    Ok([
+        field("entries", Reply::Array(entries.into_iter().map(show_entry).collect())),
+        field("groups", Reply::Array(groups)),
+    ])
 }
 
 fn show_group(

@@ -1,10 +1,10 @@
 //! The handlers of XLEN, XRANGE and XREVRANGE.
 
 use datatypes::ReadView;
-use resp::Reply;
+use resp::{Aggregate, Reply};
 
 use super::super::Outcome;
-use super::{open, parse_end, parse_start, show_entries, unlimited};
+use super::{Windows, open, parse_end, parse_start, unlimited};
 use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
@@ -34,12 +34,8 @@ fn range(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx, back: bool) -> Outcome
         Some(count) if count <= 0 => return Ok(Reply::NullArray),
         Some(count) => unlimited(count),
     };
-    let found = if back {
-        stream.range_back(kv, start, end, max_count)?
-    } else {
-        stream.range(kv, start, end, max_count)?
-    };
-    Ok(show_entries(found))
+    let windows = Windows { stream: &stream, ids: Some((start, end)), count: max_count, is_backward: back };
+    Ok(windows.show(kv, cx)?.into_reply(Aggregate::Array))
 }
 
 /// Parses the COUNT option of XRANGE; if it is repeated, the last one wins.

@@ -2,10 +2,10 @@
 
 use datatypes::ReadView;
 use datatypes::stream::StreamId;
-use resp::{Protocol, Reply};
+use resp::{Aggregate, Protocol, Reply};
 
 use super::super::Outcome;
-use super::{StreamError, open, parse_id, show_entries, unlimited};
+use super::{StreamError, Windows, open, parse_id, unlimited};
 use crate::args::is;
 use crate::blocking::block_ms;
 use crate::error::Null;
@@ -30,10 +30,9 @@ pub fn xread(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     }
     let mut found = Vec::new();
     for (key, stream, after) in wanted {
-        let Some(start) = after.next() else { continue };
-        let entries = stream.range(kv, start, StreamId::MAX, options.max_count)?;
+        let entries = Windows::after(&stream, after, options.max_count).show(kv, cx)?;
         if !entries.is_empty() {
-            found.push((Reply::bulk(key), show_entries(entries)));
+            found.push((Reply::bulk(key), entries.into_reply(Aggregate::Array)));
         }
     }
     options.reply(found, cx)

@@ -5,11 +5,11 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use datatypes::stream::{GroupEdit, Pending, Stream, StreamEntry, StreamId};
 use datatypes::{ReadView, WriteView};
-use resp::Reply;
+use resp::{Aggregate, Reply};
 
-use super::super::Outcome;
+use super::super::{Outcome, items::Items};
 use super::read::Options;
-use super::{StreamError, open, parse_id, read_in_group, show_entry, show_id, touch_consumer};
+use super::{StreamError, Windows, open, parse_id, read_in_group, show_entry, show_id, touch_consumer};
 use crate::{Args, CommandError, Cx};
 
 /// Executes `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [CLAIM ms] [NOACK] STREAMS key … id …`.
@@ -71,7 +71,7 @@ fn deliver_new(
     cx: &Cx,
 ) -> Result<Option<Reply>, CommandError> {
     let now = cx.now_ms.cast_signed();
-    let mut shown = Vec::new();
+    let mut shown = Items::new(cx);
     if let Some(min_idle_ms) = options.claim_ms {
         group.keep_order(kv)?;
         let mut idle = Vec::new();
@@ -88,20 +88,24 @@ fn deliver_new(
         }
     }
     let claimed = shown.len();
-    let start = group.group().last.next();
-    for entry in start
-        .map_or(Ok(Vec::new()), |start| stream.range(kv, start, StreamId::MAX, options.max_count - claimed))?
-    {
-        group.advance(entry.id);
-        if !options.noack {
-            group.deliver(kv, entry.id, Pending::new(consumer, now, 1))?;
+    let mut windows = Windows::after(stream, group.group().last, options.max_count - claimed);
+    while let Some(entries) = windows.next(kv)? {
+        for entry in entries {
+            group.advance(entry.id);
+            if !options.noack {
+                group.deliver(kv, entry.id, Pending::new(consumer, now, 1))?;
+            }
+            shown.push(if options.claim_ms.is_some() {
+                show_claimed(entry, 0, 0)
+            } else {
+                show_entry(entry)
+            });
         }
-        shown.push(if options.claim_ms.is_some() { show_claimed(entry, 0, 0) } else { show_entry(entry) });
     }
     if claimed > 0 || !options.noack && !shown.is_empty() {
         group.mark_active(kv, consumer, cx.now_ms)?;
     }
-    Ok((!shown.is_empty()).then_some(Reply::Array(shown)))
+    Ok((!shown.is_empty()).then(|| shown.into_reply(Aggregate::Array)))
 }
 
 /// Returns an entry as CLAIM shows it: with its idle time and the number of its earlier deliveries.
@@ -137,7 +141,7 @@ fn deliver_again(
 ) -> Result<Reply, CommandError> {
     let range = (after.next().unwrap_or(StreamId::MAX), StreamId::MAX);
     let ids = stream.pending_ids_of(kv, group.group(), consumer, range, options.max_count)?;
-    let mut shown = Vec::new();
+    let mut shown = Items::new(cx);
     for id in ids {
         let Some(entry) = stream.get(kv, id)? else {
             shown.push(Reply::Array(vec![show_id(id), Reply::NullArray]));
@@ -152,5 +156,5 @@ fn deliver_again(
         }
         shown.push(show_entry(entry));
     }
-    Ok(Reply::Array(shown))
+    Ok(shown.into_reply(Aggregate::Array))
 }

@@ -1,9 +1,10 @@
 //! The handlers of the commands that read a string, including GETDEL and GETEX, which also change the key.
 
-use datatypes::{ReadView, Text, WriteView, event};
+use datatypes::{ReadView, WriteView, event};
 use resp::Reply;
 
 use super::super::expiry::ExpiryOption;
+use super::super::items::string_reply;
 use super::super::{Outcome, count, keyspace, old_string, string_at};
 use super::options::{Options, deadline_ms};
 use crate::{Args, CommandError, Cx};
@@ -11,8 +12,7 @@ use crate::{Args, CommandError, Cx};
 pub fn get(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     Ok(match string_at(kv, args.at(0)?, cx)? {
         None => Reply::Null,
-        Some(Text::Whole(bytes)) => Reply::Bulk(bytes),
-        Some(text) => Reply::Pieces(text.pieces(kv, 0..text.len())?),
+        Some(text) => string_reply(kv, text, cx)?,
     })
 }
 

@@ -66,15 +66,13 @@ impl<S: Recipient> Queue<S> {
         }
     }
 
-    /// Handles the cut of the batch at position `at`, whose executed commands have their replies. The first of the others goes
-    /// alone. All are queued again, once the later batches are withdrawn.
+    /// Handles the cut of the batch at position `at`, whose executed commands have their replies. The others are
+    /// queued again, once the later batches are withdrawn.
     ///
     /// The batch stays unacknowledged until then, so that every leader refuses the later ones.
-    pub fn was_cut(&mut self, at: usize, first: usize) {
+    pub fn was_cut(&mut self, at: usize) {
         self.unanswered.mark_refused(at);
-        let batch = &mut self.unanswered[at];
-        batch.withdrawal = Withdrawal::Confirmed;
-        batch.commands.entries.get_mut(first).into_iter().for_each(|entry| entry.is_alone = true);
+        self.unanswered[at].withdrawal = Withdrawal::Confirmed;
         self.unanswered
             .iter_mut()
             .skip(at)

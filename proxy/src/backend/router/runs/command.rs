@@ -10,7 +10,10 @@ use topology::{SLOT_COUNT, Slot, SlotSet, slot_of};
 
 use super::Numbered;
 use crate::{
-    backend::router::batch::{Entry, Mark, Payload},
+    backend::router::{
+        Recipient,
+        batch::{Entry, Mark, Pace, Payload},
+    },
     backend_api::{Outgoing, Target},
 };
 
@@ -23,7 +26,7 @@ pub enum Stage {
     /// The command has not been executed, and waits for a run.
     #[default]
     Ready,
-    /// The command has missed a key or followed one that has, and waits for a run in a wait queue.
+    /// The command is long, has missed a key or has followed one that has, and waits for a run in a wait queue.
     Deferred,
     Sent,
     /// The stages of a double read, each with the reply to its first half.
@@ -118,7 +121,13 @@ impl<S> Command<S> {
     }
 
     /// Returns the entry with which the command is sent as the `number` of its client. That entry gets the sink.
-    pub fn take_entry(&mut self, number: u64, mark: Mark) -> Entry<Numbered<S>> {
+    pub fn take_entry(&mut self, number: u64, mark: Mark) -> Entry<Numbered<S>>
+    where
+        S: Recipient,
+    {
+        if let Pace::Job { takes_pieces } = &mut self.entry.pace {
+            *takes_pieces = self.rest.is_empty() && self.entry.sink.as_ref().is_some_and(S::takes_pieces);
+        }
         let sink = self.entry.sink.take().map(|sink| Numbered { sink, number: Some(number) });
         Entry { mark, ..self.entry.with(sink) }
     }

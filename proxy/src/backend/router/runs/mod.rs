@@ -1,4 +1,4 @@
-//! Keeps the order of each client's commands while there are several groups, by sending them in *runs* (ADR 76).
+//! Keeps the order of each client's commands while there are several groups or long commands, by sending them in *runs* (ADR 76).
 //!
 //! A group *defers* a command whose keys are not at hand, together with the rest of its run. So the client's next run must
 //! wait for the results, and the commands are kept here until they have been executed. [`plan`] chooses each run.
@@ -25,7 +25,7 @@ use self::{
 };
 use super::{
     BatchRouter, Recipient, Replies,
-    batch::{Entry, Payload},
+    batch::{Entry, Pace, Payload},
 };
 use crate::backend_api::{ClientId, Outgoing, RouteError, RunCounts};
 
@@ -67,6 +67,10 @@ impl<S: Recipient> Recipient for Numbered<S> {
     fn takes_busy(&self) -> bool {
         self.sink.takes_busy()
     }
+
+    fn is_gone(&self) -> bool {
+        self.sink.is_gone()
+    }
 }
 
 type Router<S> = BatchRouter<Numbered<S>>;
@@ -93,6 +97,8 @@ struct Client<S> {
     /// The number of the first command after the last run that a wait queue has deferred as a whole. Those before it go
     /// one by one.
     lone_end: u64,
+    /// True if a command of the last run was long, so that those behind it were deferred only to keep their order.
+    has_long: bool,
     bundling: Bundling,
     /// The time of the last reply, from which the deadlines of the waiting commands count.
     answered_at_ms: u64,
@@ -117,6 +123,7 @@ impl<S> Default for Client<S> {
             piped_in_wait_queue: 0,
             queued_run: 0..0,
             lone_end: 0,
+            has_long: false,
             bundling: Bundling::default(),
             answered_at_ms: 0,
             sent_at_ms: 0,
@@ -126,7 +133,7 @@ impl<S> Default for Client<S> {
     }
 }
 
-/// The state machine between the clients and the router. With one group it passes everything through.
+/// The state machine between the clients and the router. While the router needs no runs, it passes everything through.
 pub struct Sequencer<S> {
     clients: HashMap<ClientId, Client<S>>,
     /// The clients for which a run may be ready, and those that wait until the router releases them or a carrier.
@@ -165,7 +172,7 @@ impl<S: Recipient> Sequencer<S> {
     #[inline]
     pub fn submit(&mut self, router: &mut Router<S>, now_ms: u64, command: &Outgoing<'_>, sink: S) {
         let has_earlier = || !self.clients.is_empty() && self.clients.contains_key(&sink.client());
-        if router.across_groups.is_none() && !has_earlier() || router.is_full() {
+        if !router.has_runs() && !has_earlier() || router.is_full() {
             return router.submit(now_ms, command, Numbered::without_run(sink));
         }
         let mut encoded =
@@ -244,6 +251,7 @@ impl<S: Recipient> Sequencer<S> {
         }
         let command = &mut client.commands[(number - client.first) as usize];
         let mut is_part_done = false;
+        let pace = std::mem::replace(&mut command.entry.pace, Pace::Usual);
         command.stage = match (std::mem::take(&mut command.stage), &result) {
             (_, Err(RouteError::Scattered)) => Stage::Ready,
             (Stage::Confirming(reply), Ok(answer)) if answer.starts_with(b"+") => Stage::Confirmed(reply),
@@ -251,7 +259,17 @@ impl<S: Recipient> Sequencer<S> {
             (_, Ok(answer)) if let Some(outcome) = Outcome::of_run(answer) => match outcome {
                 Outcome::Stamped { stamp, reply } => Stage::Stamped(stamp, reply),
                 _ if is_bundled => Stage::Ready,
-                _ => Stage::Deferred,
+                Outcome::Long => {
+                    (command.entry.pace, client.has_long) = (Pace::Job { takes_pieces: false }, true);
+                    Stage::Deferred
+                }
+                _ if client.has_long => Stage::Ready,
+                _ => {
+                    if matches!(pace, Pace::Job { .. } | Pace::Inline) {
+                        command.entry.pace = Pace::Inline;
+                    }
+                    Stage::Deferred
+                }
             },
             (_, Ok(reply)) if command.has_rest() && !reply.starts_with(b"-") => {
                 sink.reply_in_part(reply.clone());
@@ -275,11 +293,12 @@ impl<S: Recipient> Sequencer<S> {
         }
         command.end_part(is_part_done);
         command.entry.sink = Some(sink);
+        let lacks_keys = matches!(command.stage, Stage::Deferred) && command.entry.pace == Pace::Usual;
         // A wait queue defers the first command of a run only if the run borrows too much.
-        if number == client.queued_run.start && matches!(command.stage, Stage::Deferred) {
+        if number == client.queued_run.start && lacks_keys {
             client.lone_end = client.lone_end.max(client.queued_run.end);
         }
-        self.counts.deferred += u64::from(matches!(command.stage, Stage::Deferred));
+        self.counts.deferred += u64::from(lacks_keys);
         None
     }
 

@@ -17,7 +17,10 @@ use super::{
     way::{self, Shape, Situation, Way},
 };
 use crate::{
-    backend::router::{Recipient, batch::Mark},
+    backend::router::{
+        Recipient,
+        batch::{Mark, Pace},
+    },
     backend_api::{ClientId, RouteError, RunCounts},
 };
 
@@ -91,6 +94,7 @@ impl<S: Recipient> Planner<'_, S> {
             return match first.filter(|&queue| self.is_exclusive(0, queue)) {
                 Some(_) if self.client.in_flight > 0 => Ok(()),
                 Some(None) if self.client.commands[0].class == Class::Pinned => self.send_part(),
+                Some(queue) if self.client.commands[0].entry.pace != Pace::Usual => self.send_long(queue),
                 Some(_) => self.send_exclusive(),
                 None => {
                     self.send_by_route();
@@ -269,6 +273,15 @@ impl<S: Recipient> Planner<'_, S> {
         Ok(())
     }
 
+    /// Sends the first command, which is long, in a batch of its own. It is a job only if it borrows no keys.
+    fn send_long(&mut self, queue: Option<usize>) -> Result<(), Stalled> {
+        if queue.is_none() {
+            self.client.commands[0].entry.pace = Pace::Inline;
+        }
+        self.client.is_exclusive = true;
+        self.send_to_wait_queue(&[(0, queue)])
+    }
+
     /// Sends the run of the first command, which is exclusive.
     fn send_exclusive(&mut self) -> Result<(), Stalled> {
         assert_eq!(self.client.in_flight, 0, "an exclusive run is the only one in flight");
@@ -279,7 +292,10 @@ impl<S: Recipient> Planner<'_, S> {
             if !command.is_waiting() {
                 continue;
             }
-            if (command.class == Class::Pinned) != is_pinned || at >= WINDOW_MAX && !command.is_joined {
+            if (command.class == Class::Pinned) != is_pinned
+                || at > 0 && command.entry.pace != Pace::Usual
+                || at >= WINDOW_MAX && !command.is_joined
+            {
                 break;
             }
             match self.place(at) {
@@ -377,7 +393,9 @@ impl<S: Recipient> Planner<'_, S> {
         let chosen = || router.queue_of_slot(self.heat.home_slot(&slots, &router.routes)?).ok();
         let home = required.or_else(chosen).or_else(|| router.queue_for(commands[0].entry.target, &[]).ok());
         let carrier = self.router.take_carrier(home.ok_or(Stalled)?).ok_or(Stalled)?;
-        for (at, queue) in run.iter().filter(|(at, _)| !commands[*at].is_joined) {
+        let is_counted =
+            self.router.across_groups.is_some() && !matches!(commands[0].entry.pace, Pace::Job { .. });
+        for (at, queue) in run.iter().filter(|(at, _)| is_counted && !commands[*at].is_joined) {
             let is_across = queue.is_none() || matches!(commands[*at].stage, Stage::Deferred);
             *if is_across { &mut self.counts.across_groups } else { &mut self.counts.piped_across_groups } +=
                 1;
@@ -398,6 +416,10 @@ impl<S: Recipient> Planner<'_, S> {
         assert!(run.is_sorted_by(|one, next| one.0 < next.0), "a run keeps the order of its client");
         let client = &mut *self.client;
         let writes = run.iter().any(|(at, _)| client.commands[*at].entry.write);
+        // A job can neither borrow keys nor be one part of a read.
+        let is_inline = form == Form::Whole
+            && run.iter().any(|&(at, queue)| queue.is_none() || client.commands[at].is_joined);
+        client.has_long &= client.in_flight > 0;
         self.router.submit_run(self.now_ms, queue, writes, |push| {
             for (position, &(at, _)) in run.iter().enumerate() {
                 let command = &mut client.commands[at];
@@ -410,7 +432,10 @@ impl<S: Recipient> Planner<'_, S> {
                     }
                 }
                 let mark = if position == 0 { Mark::Begins } else { Mark::Follows };
-                let entry = command.take_entry(client.first + at as u64, mark);
+                let mut entry = command.take_entry(client.first + at as u64, mark);
+                if is_inline {
+                    entry.pace = Pace::Inline;
+                }
                 let encoded = match std::mem::replace(&mut command.stage, Stage::Sent) {
                     Stage::Stamped(stamp, reply) if form == Form::SecondHalf => {
                         command.stage = Stage::Confirming(reply);

@@ -1,6 +1,6 @@
 //! Tests which commands behind a long script get BUSY.
 
-use proto::v1::{Batch, BatchReply, OwnScript, Refusal, RunningScript};
+use proto::v1::{Batch, OwnScript, Refusal, RunningScript};
 
 use super::{
     scripted::{A, commands_in, numbers, ok, refusal, router, sent, tag},
@@ -72,76 +72,4 @@ fn a_write_that_may_have_been_executed_never_gets_busy() {
     assert_eq!(again.busy_after_ms, 0);
     router.reply(600, refusal(&again, Refusal::BusyScript));
     assert!(answers(&mut router).is_empty());
-}
-
-/// Returns the reply to a batch that was cut after so many commands.
-fn cut(batch: &Batch, executed: usize) -> BatchReply {
-    let mut answered = 0;
-    let replies = replies_to(&batch.commands, |_| {
-        answered += 1;
-        let mut outcome = Vec::new();
-        if answered > executed { wire::Outcome::Cut } else { wire::Outcome::Reply("+OK\r\n".into()) }
-            .encode(0, &mut outcome);
-        outcome
-    });
-    BatchReply { id: batch.id, replies, ..BatchReply::default() }
-}
-
-#[test]
-fn the_script_of_a_cut_batch_goes_alone_and_no_later_command_overtakes_it() {
-    let mut router = router();
-    [other(0), tag(1), other(2)].into_iter().for_each(|tag| submit(&mut router, 0, 0, tag, true));
-    let shared = router.collect(0, A).remove(0);
-    let later = sent(&mut router, 0, 3);
-    assert!(shared.is_shared && !later.is_shared);
-    router.reply(100, refusal(&later, Refusal::OutOfOrder));
-    router.reply(101, cut(&shared, 1));
-    assert_eq!(numbers(&answers(&mut router)), [(0, true)]);
-
-    let withdrawal = router.collect(101, A).remove(0);
-    assert_eq!((withdrawal.seq, withdrawal.acked_seq, commands_in(&withdrawal)), (2, 0, 0));
-    router.reply(102, ok(&withdrawal));
-    let again = router.collect(102, A);
-    let shown = Vec::from_iter(again.iter().map(|it| (it.seq, it.acked_seq, commands_in(it), it.is_shared)));
-    assert_eq!(shown, [(3, 2, 1, false), (4, 2, 2, true)]);
-    again.iter().for_each(|batch| router.reply(103, ok(batch)));
-    assert_eq!(numbers(&answers(&mut router)), [(1, true), (2, true), (3, true)]);
-    assert_eq!(router.queued_bytes(), 0);
-}
-
-#[test]
-fn a_cut_batch_of_reads_keeps_the_order_of_each_client() {
-    let mut router = router();
-    [other(0), tag(1), tag(2), other(3)].into_iter().for_each(|tag| submit(&mut router, 0, 0, tag, false));
-    let shared = router.collect(0, A).remove(0);
-    router.reply(100, cut(&shared, 1));
-    let mut sizes = Vec::new();
-    for _ in 0..2 {
-        let batches = router.collect(100, A);
-        batches.iter().for_each(|batch| router.reply(100, ok(batch)));
-        sizes.push(Vec::from_iter(batches.iter().map(commands_in)));
-    }
-    assert_eq!(sizes, [vec![1, 1], vec![1]]);
-    assert_eq!(numbers(&answers(&mut router)), [0, 1, 3, 2].map(|number| (number, true)));
-    assert_eq!(router.queued_bytes(), 0);
-}
-
-#[test]
-fn cut_and_withdrawn_commands_get_busy_if_another_script_holds_up_the_withdrawal() {
-    let mut router = router();
-    router.busy_after_ms = 500;
-    [tag(0), other(1)].into_iter().for_each(|tag| submit(&mut router, 0, 0, tag, true));
-    let shared = router.collect(0, A).remove(0);
-    let later = sent(&mut router, 0, 2);
-    router.reply(100, refusal(&later, Refusal::OutOfOrder));
-    router.reply(100, cut(&shared, 0));
-    let withdrawal = router.collect(100, A).remove(0);
-    router.fail_behind_script(
-        600,
-        &RunningScript { group: shared.group, ran_ms: 500, ..RunningScript::default() },
-    );
-    assert_eq!(answers(&mut router), [tag(0), other(1), tag(2)].map(|tag| (tag, BUSY)));
-    router.reply(700, ok(&withdrawal));
-    assert!(router.collect(700, A).is_empty());
-    assert_eq!(router.queued_bytes(), 0);
 }

@@ -21,7 +21,7 @@ const DEADLINE_MS: u64 = 100_000_000;
 /// The command deadline, in milliseconds, for runs in which commands should time out: a few steps of the
 /// clock.
 const SHORT_DEADLINE_MS: u64 = 60;
-/// Every so many commands, one is a long script, which cuts a shared batch.
+/// Every so many commands, one is long.
 const LONG_EVERY: u64 = 13;
 
 /// The model of a group. All replicas share one state, and one of them is the leader.
@@ -90,12 +90,22 @@ impl ModelGroup {
         if !wire::commands(&batch.commands).all(|c| c.is_ok_and(|c| is_own(&c))) {
             return refuse(Refusal::WrongGroup);
         }
-        let mut cut = Vec::new();
+        let mut follows = batch.follows.iter();
+        let mut is_behind_long = false;
         let replies = replies_to(&batch.commands, |command| {
-            if cut.is_empty() && batch.is_shared && parts(command).2.is_multiple_of(LONG_EVERY) {
-                wire::Outcome::Cut.encode(0, &mut cut);
-            }
-            if cut.is_empty() { execute(command, executed) } else { cut.clone() }
+            let follows = follows.next();
+            is_behind_long &= follows != Some(&0);
+            let is_long = batch.defers_long && parts(command).2.is_multiple_of(LONG_EVERY);
+            let outcome = match follows {
+                _ if !is_long && !is_behind_long => return execute(command, executed),
+                None => wire::Outcome::Cut,
+                Some(_) if is_behind_long => wire::Outcome::Deferred,
+                Some(_) => wire::Outcome::Long,
+            };
+            is_behind_long = true;
+            let mut encoded = Vec::new();
+            outcome.encode(0, &mut encoded);
+            encoded
         });
         if batch.seq > 0 {
             let session = self.sessions.entry(batch.session).or_default();
@@ -118,12 +128,13 @@ fn execute(command: &wire::WireCommand<'_>, executed: &mut Executed) -> Vec<u8> 
         executed.writes.entry((slot, client)).or_default().push(number);
     }
     executed.count += 1;
-    [number, executed.count].map(u64::to_le_bytes).concat()
+    [b"+", [number, executed.count].map(u64::to_le_bytes).as_flattened()].concat()
 }
 
 struct World {
     rng: Random,
-    router: BatchRouter<Tag>,
+    router: BatchRouter<Numbered<Tag>>,
+    sequencer: Sequencer<Tag>,
     now_ms: u64,
     groups: BTreeMap<u64, ModelGroup>,
     version: u64,
@@ -156,6 +167,7 @@ impl World {
         let mut world = Self {
             rng: Random::new(seed),
             router: BatchRouter::new(limits, seed),
+            sequencer: Sequencer::default(),
             now_ms: 0,
             groups: BTreeMap::from([(7, group(&[1, 2, 3], &[0, 1])), (8, group(&[2, 3, 4], &[2, 3]))]),
             version: 1,
@@ -201,7 +213,9 @@ impl World {
             self.writes.entry((at, tag.client)).or_default().push(tag.number);
         }
         self.expected.insert(tag, at);
-        submit(&mut self.router, self.now_ms, at, tag, write);
+        with_command(at, tag, write, |command| {
+            self.sequencer.submit(&mut self.router, self.now_ms, command, tag)
+        });
     }
 
     fn store(&mut self) -> u64 {
@@ -323,6 +337,7 @@ impl World {
             _ => {
                 self.now_ms += self.rng.next_u64() % 30;
                 self.router.tick(self.now_ms);
+                self.sequencer.wake_stalled();
             }
         }
         self.check_answers();
@@ -338,6 +353,7 @@ impl World {
             assert!(rounds < 10_000, "{} commands are stuck: {:#?}", self.expected.len(), self.router);
             self.now_ms += 5;
             self.router.tick(self.now_ms);
+            self.sequencer.wake_stalled();
             for store in STORES {
                 self.collect(store);
                 while !self.requests.entry(store).or_default().is_empty() {
@@ -376,7 +392,7 @@ impl World {
     }
 
     fn check_answers(&mut self) {
-        for (tag, result) in answers(&mut self.router) {
+        for (tag, result) in settled(&mut self.sequencer, &mut self.router, self.now_ms) {
             let slot = self.expected.remove(&tag).unwrap_or_else(|| panic!("{tag:?} answered twice"));
             let reply = match result {
                 Ok(reply) => reply,
@@ -385,7 +401,7 @@ impl World {
                     continue;
                 }
             };
-            let (number, place) = reply.split_at(8);
+            let (number, place) = reply[1..].split_at(8);
             assert_eq!(number, tag.number.to_le_bytes());
             // Without moves, each group keeps its two slots.
             let slots = if self.faults.moves { slot } else { slot / 2 };

@@ -18,7 +18,7 @@ use topology::{
     ClusterState, Group, GroupId, Replica, ReplicaId, Slot, SlotSet, StorageNode, StoreId, Version,
 };
 
-use super::{BatchRouter, Effects, Limits, Recipient};
+use super::{BatchRouter, Effects, Limits, Numbered, Recipient, Sequencer};
 use crate::{
     backend_api::{ClientId, Outgoing, Target},
     routing::{RouteError, Routes},
@@ -69,6 +69,10 @@ fn routes(version: u64, groups: &[(u64, &[u16], &[u64])]) -> Arc<Routes> {
 }
 
 fn submit(router: &mut BatchRouter<Tag>, now_ms: u64, at: u16, tag: Tag, write: bool) {
+    with_command(at, tag, write, |command| router.submit(now_ms, command, tag));
+}
+
+fn with_command(at: u16, tag: Tag, write: bool, submit: impl FnOnce(&Outgoing<'_>)) {
     let args: [&[u8]; 3] = [&at.to_le_bytes(), &tag.client.to_le_bytes(), &tag.number.to_le_bytes()];
     let id = if write { WRITE } else { READ };
     let command = Outgoing {
@@ -83,7 +87,7 @@ fn submit(router: &mut BatchRouter<Tag>, now_ms: u64, at: u16, tag: Tag, write: 
         writer: 0,
         announced: false,
     };
-    router.submit(now_ms, &command, tag);
+    submit(&command);
 }
 
 fn effects(router: &mut BatchRouter<Tag>) -> Effects<Tag> {
@@ -96,6 +100,23 @@ type Answer = (Tag, Result<Bytes, RouteError>);
 
 fn answers(router: &mut BatchRouter<Tag>) -> Vec<Answer> {
     effects(router).replies
+}
+
+/// Lets a sequencer plan all that is due, and returns the results for the clients.
+fn settled(
+    sequencer: &mut Sequencer<Tag>,
+    router: &mut BatchRouter<Numbered<Tag>>,
+    now_ms: u64,
+) -> Vec<Answer> {
+    let mut answers = Vec::new();
+    loop {
+        sequencer.settle(router, now_ms);
+        answers.extend(router.effects.replies.drain(..).map(|(to, result)| (to.sink, result)));
+        if !sequencer.is_due() {
+            return answers;
+        }
+        sequencer.plan(router, now_ms);
+    }
 }
 
 /// Encodes one reply for each command of a batch, as computed by `reply`.

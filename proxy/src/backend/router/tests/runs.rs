@@ -1,16 +1,13 @@
 //! Tests of the sequencer against scripted replies. The keys `b` and `f` are in group 1, and `a` and `d` in group 2.
 
 mod bundles;
+mod jobs;
 
 use commands::Id;
 use proto::v1::{Batch, BatchReply, Refusal};
 use topology::{AcrossGroups, FORMAT, SlotSet, slot_of};
 
 use super::*;
-use crate::{
-    backend::router::{Numbered, Sequencer},
-    backend_api::ClientId,
-};
 
 const DEADLINE_MS: u64 = 1000;
 const DEFERRED: &[u8] = b"\x04";
@@ -89,15 +86,8 @@ impl Worker {
     /// Returns the batches that are sent now, after checking their groups, ways and keys.
     #[track_caller]
     fn sends(&mut self, expected: &[&str]) -> Vec<Batch> {
-        loop {
-            self.sequencer.settle(&mut self.router, self.now_ms);
-            let replies = std::mem::take(&mut self.router.effects.replies);
-            self.answers.extend(replies.into_iter().map(|(to, result)| (to.sink.number, result)));
-            if !self.sequencer.is_due() && self.router.effects.replies.is_empty() {
-                break;
-            }
-            self.sequencer.plan(&mut self.router, self.now_ms);
-        }
+        let answers = settled(&mut self.sequencer, &mut self.router, self.now_ms);
+        self.answers.extend(answers.into_iter().map(|(tag, result)| (tag.number, result)));
         let batches = self.router.collect(self.now_ms, StoreId(1));
         let show = |batch: &Batch| {
             let commands = wire::commands(&batch.commands).map(Result::unwrap);
@@ -107,6 +97,8 @@ impl Worker {
                 batch.group,
                 if batch.leg.is_some() {
                     " leg"
+                } else if batch.is_job {
+                    " job"
                 } else if batch.queue_wait_ms > 0 {
                     " queued"
                 } else {

@@ -8,6 +8,7 @@ mod direct;
 mod facts;
 mod hold;
 mod imports;
+mod jobs;
 mod journal;
 mod loads;
 mod loans;

@@ -85,7 +85,7 @@ fn shared_with_script(is_in_transaction: bool) -> Batch {
         false => commands.extend(encoded(&[eval])),
     }
     commands.extend(encoded(&[incr]));
-    Batch { session: 5, seq: 1, commands: commands.into(), is_shared: true, ..Batch::default() }
+    Batch { session: 5, seq: 1, commands: commands.into(), defers_long: true, ..Batch::default() }
 }
 
 #[tokio::test]
@@ -113,5 +113,5 @@ async fn no_leader_executes_a_command_behind_a_cut_batch_until_that_is_acknowled
 async fn a_long_script_defers_only_its_run_in_a_shared_batch_with_runs() {
     let leader = Leader::start_in_real_time(Options::default()).await;
     let batch = Batch { follows: vec![0, 0, 0].into(), ..shared_with_script(false) };
-    assert_eq!(reply(&leader.submit_batch(batch)).await.replies, &b"\x04:1\r\n\x01\x04\x04:2\r\n"[..]);
+    assert_eq!(reply(&leader.submit_batch(batch)).await.replies, &b"\x04:1\r\n\x01\x07\x04:2\r\n"[..]);
 }

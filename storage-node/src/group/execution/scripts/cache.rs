@@ -157,6 +157,11 @@ pub fn script(view: &mut dyn Kv, digest: &[u8]) -> Result<Option<Bytes>, StoreEr
     Ok(stored.filter(|stored| stored.len() >= NUMBER_BYTES).map(|stored| stored.slice(NUMBER_BYTES..)))
 }
 
+/// Returns the source code in a record, if that is of a script.
+pub fn body_in<'a>(stored: &[u8], value: &'a [u8]) -> Option<&'a [u8]> {
+    value.get(NUMBER_BYTES..).filter(|_| stored.starts_with(&[PREFIX[0], PREFIX[1], BODY]))
+}
+
 /// Returns the source code of all stored scripts.
 pub fn all(view: &mut dyn Kv) -> Result<Vec<Bytes>, StoreError> {
     let mut bodies = Vec::new();

@@ -1,17 +1,21 @@
-//! Time limits of a script: when it must yield, and when it is aborted.
+//! Time limits of a script: when it must yield or become a job, and when it is aborted.
 //!
 //! A script yields by the monotonic clock, because other tasks wait in real time. It is aborted only by the
 //! processor time that it has used, so a busy machine or a paused process cannot stop a valid script. Reading
 //! that time is a system call, which a script that ends within its first slice never makes.
 
-use std::{cell::Cell, rc::Rc, time::Duration};
+use std::{cell::Cell, rc::Rc, sync::Arc, time::Duration};
 
 use daemon::cores::thread_time;
 use scripting::{StopReason, Supervisor};
 use tokio::time::Instant;
 
+use crate::group::jobs::Link;
+
 /// The time that a script runs before it yields to other tasks.
 const SLICE: Duration = Duration::from_millis(2);
+/// The processor time after its first slice from which on a script is long.
+const SHORT_MAX: Duration = Duration::from_millis(2);
 /// The most processor time that a script may use without being able to yield, as in a Lua callback of
 /// `table.sort`. The node does nothing else meanwhile, and peers close connections that are silent for two seconds.
 const OVERDUE_MAX: Duration = Duration::from_millis(1500);
@@ -41,12 +45,16 @@ pub struct Deadline {
     /// The value of `used` when the current slice should have ended, and the number of checks since.
     overdue: Cell<Option<(Duration, u32)>>,
     killed: Cell<bool>,
+    /// True if the script stops when it proves to be long.
+    is_short: Cell<bool>,
+    /// The job that runs the script, which then never yields.
+    job: Option<Arc<Link>>,
 }
 
 impl Deadline {
-    pub fn new(limit: Duration) -> Rc<Self> {
+    pub fn new(limit: Duration, job: Option<Arc<Link>>) -> Rc<Self> {
         let now = Instant::now();
-        let (used, reading, overdue, killed) = Default::default();
+        let (used, reading, overdue, killed, is_short) = Default::default();
         let slice_begun = Cell::new(now);
         let checked_at = Cell::new(now);
         Rc::new(Self {
@@ -59,7 +67,18 @@ impl Deadline {
             reading,
             overdue,
             killed,
+            is_short,
+            job,
         })
+    }
+
+    pub fn set_short(&self, is_short: bool) {
+        self.is_short.set(is_short);
+    }
+
+    /// Returns true if the script must stop, and run again as a job.
+    pub fn is_long(&self) -> bool {
+        self.is_short.get() && self.used.get() >= SHORT_MAX && !self.is_killed()
     }
 
     /// Starts a further time slice.
@@ -85,7 +104,7 @@ impl Deadline {
     }
 
     pub fn is_killed(&self) -> bool {
-        self.killed.get()
+        self.killed.get() || self.job.as_ref().is_some_and(|job| job.is_script_killed())
     }
 
     /// Returns the real time since the script began.
@@ -107,11 +126,15 @@ impl Deadline {
         }
     }
 
-    /// Counts a check after the end of the slice. Returns true if the script has failed to yield for too long.
-    fn is_stuck(&self, now: Instant) -> bool {
+    fn charge_if_due(&self, now: Instant) {
         if self.reading.get().is_none_or(|(at, _)| now - at >= SLICE) {
             self.charge(now);
         }
+    }
+
+    /// Counts a check after the end of the slice. Returns true if the script has failed to yield for too long.
+    fn is_stuck(&self, now: Instant) -> bool {
+        self.charge_if_due(now);
         let (from, checks) = self.overdue.get().unwrap_or((self.used.get(), 0));
         self.overdue.set(Some((from, checks.saturating_add(1))));
         checks >= OVERDUE_CHECKS_MIN && self.used.get() - from >= OVERDUE_MAX
@@ -122,16 +145,21 @@ impl Supervisor for Deadline {
     fn keep_going(&self) -> bool {
         let now = Instant::now();
         self.checked_at.set(now);
+        if self.job.is_some() {
+            self.charge_if_due(now);
+            // This reserves the memory that Lua has taken meanwhile.
+            _ = datatypes::memory::check(0);
+        }
         let is_stuck = self.slice_is_over() && self.is_stuck(now);
-        !is_stuck && !self.killed.get() && self.used.get() < self.limit
+        !is_stuck && !self.is_killed() && !self.is_long() && self.used.get() < self.limit
     }
 
     fn reason(&self) -> StopReason {
-        if self.killed.get() { StopReason::Killed } else { StopReason::Limit }
+        if self.is_killed() { StopReason::Killed } else { StopReason::Limit }
     }
 
     fn slice_is_over(&self) -> bool {
-        self.checked_at.get() - self.slice_begun.get() >= SLICE
+        self.job.is_none() && self.checked_at.get() - self.slice_begun.get() >= SLICE
     }
 
     fn seconds(&self) -> f64 {
@@ -147,7 +175,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_processor_time_stops_a_script() {
         let limit = Duration::from_millis(200);
-        let deadline = Deadline::new(limit);
+        let deadline = Deadline::new(limit, None);
         for _ in 0..2 * OVERDUE_CHECKS_MIN {
             tokio::time::advance(Duration::from_secs(3600)).await;
             assert!(deadline.keep_going() && deadline.slice_is_over());
@@ -173,8 +201,8 @@ mod tests {
             tokio::time::advance(SLICE).await;
             script.end_slice();
         };
-        run_slice(&Deadline::new(Duration::MAX)).await;
-        let scripts = [(); 3].map(|()| Deadline::new(Duration::MAX));
+        run_slice(&Deadline::new(Duration::MAX, None)).await;
+        let scripts = [(); 3].map(|()| Deadline::new(Duration::MAX, None));
         for script in scripts.iter().cycle().take(30) {
             run_slice(script).await;
         }

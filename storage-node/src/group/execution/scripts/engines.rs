@@ -68,7 +68,7 @@ pub fn take() -> Result<Engine, ScriptError> {
             let usual = Limits::default();
             let budget = Budget::of_process();
             Engine::new(Limits {
-                memory_bytes: usual.memory_bytes.min(budget.command),
+                memory_bytes: budget.command,
                 reply_bytes_max: usual.reply_bytes_max.min(budget.command),
                 compiler: CompilerMemory { assured_bytes: budget.command, free_bytes },
                 ..usual

@@ -25,6 +25,7 @@ use datatypes::{KvMut, StoreError};
 use proto::v1::{Aside, Publication};
 use resp::Reply;
 use scripting::{ScriptContext, ScriptError, ServerInfo, StopReason, Stopped, TableHost, sha1_hex};
+use tokio::time::Instant;
 use topology::{GroupId, Namespaces};
 
 pub use self::cache::{all as stored_scripts, count as stored_count};
@@ -40,7 +41,8 @@ use crate::{
     events::{Hub, channel_kind},
     group::{
         assignment::Facts,
-        view::{self, Scope, View},
+        jobs::RunningScript,
+        view::{self, Scope, Stop, View},
     },
 };
 
@@ -57,6 +59,8 @@ pub struct Scripts {
     /// The group time at which the last script began, and the number of earlier scripts in the same
     /// millisecond.
     begun: (u64, u64),
+    /// The time at which a script has last proved to be long, unless a job has ended since.
+    pub deferred_at: Option<Instant>,
 }
 
 impl Scripts {
@@ -68,14 +72,26 @@ impl Scripts {
         Duration::from_micros(before.min(999))
     }
 
+    /// Returns the cache for a job that begins at this time.
+    pub fn for_job(&mut self, now_ms: u64) -> Self {
+        let begun = self.begun;
+        self.begin(now_ms);
+        Self { begun, ..Self::default() }
+    }
+
+    /// Stores the script of an EVAL that has run as a job.
+    pub fn store(&mut self, view: &mut dyn KvMut, body: &[u8]) -> Result<(), StoreError> {
+        self.digests.store(view, &self.recent.of(body), body)
+    }
+
     /// Forgets which scripts are stored, after a rollback that may have removed some.
     pub fn forget_stored(&mut self) {
         self.digests = cache::StoredDigests::default();
     }
 
     /// Returns the reply to FUNCTION STATS while a script is running.
-    pub fn stats(&self, running: &Paused) -> Reply {
-        functions::stats(running.shown(), self.libraries.last().engines())
+    pub fn stats(&self, running: Reply) -> Reply {
+        functions::stats(running, self.libraries.last().engines())
     }
 }
 
@@ -119,10 +135,6 @@ impl Paused {
         }
     }
 
-    pub fn is_killed(&self) -> bool {
-        self.ticket.inspect(|lua| lua.deadline.is_killed()).unwrap_or_default()
-    }
-
     /// Returns the time since the script started.
     pub fn ran(&self) -> Duration {
         self.ticket.inspect(|lua| lua.deadline.ran()).unwrap_or_default()
@@ -138,7 +150,7 @@ impl Paused {
         self.ticket.inspect(|lua| lua.run.name().to_owned()).unwrap_or_default()
     }
 
-    fn shown(&self) -> Reply {
+    pub fn shown(&self) -> Reply {
         let shown = |lua: &Lua| {
             functions::running_script(lua.run.name(), &self.words, lua.deadline.ran().as_millis() as u64)
         };
@@ -147,7 +159,7 @@ impl Paused {
 }
 
 /// Returns the BUSY error for SCRIPT KILL while a function runs, or for FUNCTION KILL while a script runs.
-fn busy(is_function: bool) -> Reply {
+pub fn busy(is_function: bool) -> Reply {
     CommandError::Busy { function: is_function }.into()
 }
 
@@ -162,7 +174,8 @@ impl<'e> Execution<'e> {
         let cx = self.context(command);
         // The scripts of a transaction get different times.
         self.kept_time = self.kept_time.map(|time| time + Duration::from_micros(1));
-        let deadline = Deadline::new(self.shared.settings.script_limit);
+        let deadline =
+            Deadline::new(self.shared.settings.script_limit, self.pending.job().map(|job| job.link.clone()));
         let slots = self.routing.slots();
         let borrows = self.routing.borrows_any(command);
         let serves = |slot| borrows || slots.contains(slot);
@@ -248,12 +261,6 @@ impl<'e> Execution<'e> {
             return Step::Aborted(ScriptError::Stopped(stopped).into(), 0);
         }
         step
-    }
-
-    /// Ends a paused script as if it had never begun.
-    pub(super) fn roll_back_script(&mut self, paused: Paused) {
-        paused.stored.iter().for_each(|digest| self.scripts.digests.forget(digest));
-        self.pending.resume_view(self.state, paused.view).discard();
     }
 
     fn environment<'s>(
@@ -382,7 +389,19 @@ impl ActiveScript {
         reads: Option<&Reads>,
     ) -> Step {
         let is_scouted = view.is_void() && !view.is_from_wait_queue();
+        self.lua.deadline.set_short(view.meter().is_short());
+        let job = view.job().cloned();
+        if let Some(job) = &job {
+            let name = self.lua.run.name().to_owned();
+            let is_function = self.is_function;
+            *job.script.lock() =
+                Some(RunningScript { name, words: env.words(), is_function, begun: Instant::now() });
+        }
         let mut result = self.run_lua(env, &mut view, reads);
+        job.into_iter().for_each(|job| *job.script.lock() = None);
+        if self.lua.deadline.is_long() && matches!(result, Some(Err(ScriptError::Stopped(_)))) {
+            view.meter().stop(Stop::Long);
+        }
         if result.is_none() && !is_scouted && view.is_void() {
             // A long script gets a multiple of its time to find further keys, so that it needs few attempts.
             let ran = self.lua.deadline.ran();

@@ -30,7 +30,7 @@ pub use self::{
     bookings::{Bookings, Waiter},
     verdicts::Verdicts,
 };
-use super::{Directory, Loans, Ticket};
+use super::{Directory, Loans, Ticket, Use};
 use crate::group::{EntrySeq, store::effects::EffectsBuilder};
 
 /// The hash of the name of a key. Two keys with the same hash only wait for each other's bookings.
@@ -112,6 +112,7 @@ impl Loans {
         !self.lender.is_lent_or_requested(name)
             && !self.wait_queue.stops_booking(name)
             && !self.reserved.has(name)
+            && !self.holds.forbid_name(name, Use::Write)
             && self.lender.bookings.home_of(name).is_none_or(|other| other == home)
     }
 
@@ -191,7 +192,7 @@ impl Loans {
 
     /// Decides the bundles that are complete or late, unless a moment is being prepared. Without `may_commit` it cancels them.
     pub fn decide(&mut self, may_commit: bool, time_ms: u64, effects: &mut EffectsBuilder, now: Instant) {
-        if self.wait_queue_paused_until.is_some_and(|until| now < until) {
+        if self.awaits_moment(now) {
             return;
         }
         // A group without slots may be removed, and is left out of moments.

@@ -225,6 +225,7 @@ const PAGES: usize = SLOT_COUNT as usize / PAGE_SLOTS;
 type Page = [u32; PAGE_SLOTS];
 
 /// The pages of per-slot key counts of one database. A missing page counts as all zeros.
+#[derive(Clone)]
 struct Database {
     pages: [Option<Box<Page>>; PAGES],
     /// A bit mask of the pages that have changed since the last flush.
@@ -233,6 +234,7 @@ struct Database {
 
 /// The number of keys in each database and slot. The counts wrap around, because an [uncounted](self) slot
 /// may have any value.
+#[derive(Clone)]
 pub struct SlotCounts(Vec<Database>);
 
 impl Default for SlotCounts {

@@ -228,6 +228,27 @@ impl<T: Copy> Layer<T> {
         self.cleared.forget(forget);
     }
 
+    /// Adds the changes of a later layer.
+    pub fn absorb(&mut self, later: Self) {
+        for (from, to) in later.cleared() {
+            let tag = later.clearing(from).expect("a deleted range has its first key");
+            self.clear_range(from.clone(), to.clone(), tag);
+        }
+        for (key, (value, tag)) in later.tables.into_iter().flat_map(Table::into_points) {
+            self.set_shared(&key, value, tag);
+        }
+    }
+
+    /// Returns true if the layer sets or deletes the key.
+    pub fn hides(&self, key: &[u8]) -> bool {
+        self.peek(key).is_some() || self.clearing(key).is_some()
+    }
+
+    /// Returns the number of points.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
     pub fn clearing(&self, key: &[u8]) -> Option<T> {
         self.cleared.of(key)
     }

@@ -43,6 +43,10 @@ impl<T: Copy> Table<T> {
         &self.points
     }
 
+    pub fn into_points(self) -> impl Iterator<Item = Tagged<T>> {
+        self.points.into_iter()
+    }
+
     /// Returns the point that probably has this key, without reading it.
     #[inline]
     pub fn likely_point(&self, key: &[u8]) -> Option<(&Key, &(Value, T))> {

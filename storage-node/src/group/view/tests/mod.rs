@@ -526,6 +526,7 @@ fn scan_continues_after_a_deleted_key() {
     let cx = Cx {
         now_ms: 1,
         ttl_margin_ms: 0,
+        spool: None,
         has_read_time: false,
         databases: 16,
         db: 0,

@@ -29,7 +29,9 @@ async fn a_busy_standby_does_not_act_as_an_origin() {
     let replies = client.pipeline(&transaction).await.unwrap().pop().unwrap().to_string();
     assert!(replies.contains("slave") && !replies.contains("master"), "{replies}");
 
-    busy.write(&encode(["EVAL_RO", "while true do end", "0"])).await.unwrap();
+    // A transaction that only reads and has watched a key is no job, and so blocks its group.
+    play(&mut busy, "WATCH key => OK\nMULTI => OK").await;
+    busy.write(&[encode(["EVAL_RO", "while true do end", "0"]), encode(["EXEC"])].concat()).await.unwrap();
     wait::until_true("the script runs", TIMEOUT, async || {
         let mut reader = Connection::open(&west.at(1)).await.unwrap();
         tokio::time::timeout(Duration::from_secs(1), reader.run("GET key")).await.is_err()

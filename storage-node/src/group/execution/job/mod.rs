@@ -1,0 +1,10 @@
+//! The three steps of a job's command: its admission by the evaluator, its run on a snapshot, and its commit (ADR 112).
+
+mod admission;
+mod commit;
+mod run;
+
+pub use self::{
+    admission::{Admission, Admitted},
+    run::{Ended, Finished},
+};

@@ -1,0 +1,49 @@
+//! The checks of a view against the keys that jobs hold.
+//!
+//! A command may read a held key until its job commits. The key of a part does not tell to which key it belongs, so a command
+//! that has read a held key may write no key at all.
+
+use datatypes::{StoreError, key};
+
+use super::View;
+use crate::group::loans::{KeySet, Use};
+
+impl View<'_> {
+    #[inline]
+    pub(super) fn has_holds(&self) -> bool {
+        !self.overlay.loans.holds().is_empty()
+    }
+
+    /// Returns true if a job keeps the key with this head record from such a use.
+    pub(super) fn is_held(&self, stored: &[u8], usage: Use) -> bool {
+        key::parse_head(stored).is_some_and(|head| {
+            let db = self.overlay.databases(self.state).0.selected(head.db);
+            self.overlay.loans.holds().forbid(KeySet::hash_of(db, head.key), usage)
+        })
+    }
+
+    /// Checks the use of one of the group's own records, and notes the miss if a job forbids it.
+    #[cold]
+    pub(super) fn admit_held(&mut self, stored: &[u8], usage: Use) -> Result<(), StoreError> {
+        let is_held = self.is_held(stored, Use::Write);
+        if is_held {
+            self.held_key = Some(self.own_name(stored));
+        }
+        let is_forbidden = match usage {
+            Use::Read => is_held && self.is_held(stored, Use::Read),
+            Use::Write => self.held_key.is_some() && key::slot_of_stored(stored).is_some(),
+        };
+        if is_forbidden {
+            self.miss_held_key();
+            return Err(StoreError::NotCached);
+        }
+        Ok(())
+    }
+
+    /// Makes the command wait for the held key that it has read, if there is one.
+    pub(super) fn miss_held_key(&mut self) {
+        if let Some(name) = self.held_key.clone() {
+            self.overlay.loans.miss_held(name);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Counts the work of a command, and stops one that is too long for the evaluator's thread (ADR 112).
+//!
+//! A unit is one lookup, scanned pair or write, or some of their bytes. The count alone decides in the simulation, whose clock
+//! stands still. A real leader also stops a command whose units are slow, as on a cold disk.
+
+use std::{cell::Cell, sync::Arc, time::Duration};
+
+use tokio::time::Instant;
+
+use crate::group::jobs::Link;
+
+/// The bytes that count as one unit when they are read, and when they are written.
+pub const READ_BYTES_PER_UNIT: usize = 1 << 10;
+pub const WRITTEN_BYTES_PER_UNIT: usize = 1 << 9;
+/// The units between two looks at the clock.
+const CHECKED_EVERY: u64 = 32;
+/// The pairs of units and time from which on a command is long. With few units, the thread has more likely lost its core.
+const SLOW: [(u64, Duration); 2] = [(1024, Duration::from_millis(2)), (64, Duration::from_millis(10))];
+/// The most memory of a command that is not long.
+const SHORT_MEMORY_BYTES: u64 = 8 << 20;
+
+/// The reason why a command is rolled back, whatever its handler returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    Long,
+    /// The command is a job, and does something that only the evaluator can.
+    NeedsLeader,
+    Cancelled,
+}
+
+#[derive(Default)]
+pub struct Meter {
+    units: Cell<u64>,
+    /// The units at which the meter next decides whether the command goes on.
+    checked_at: Cell<u64>,
+    /// The units at which the command is long; 0 if it may take any number.
+    short_work: Cell<u64>,
+    /// The time of the first check.
+    begun: Cell<Option<Instant>>,
+    stop: Cell<Option<Stop>>,
+    job: Option<Arc<Link>>,
+}
+
+impl Meter {
+    /// Returns a meter that only stops its command when this job is cancelled.
+    pub fn of_job(link: Arc<Link>) -> Self {
+        Self { job: Some(link), ..Self::default() }
+    }
+
+    /// Begins a command that is long after `short_work` units.
+    #[inline]
+    pub fn begin(&self, short_work: u64) {
+        self.units.set(0);
+        self.checked_at.set(CHECKED_EVERY.min(short_work));
+        self.short_work.set(short_work);
+        self.begun.set(None);
+    }
+
+    /// Ends a command. Returns the reason why it was stopped, if it was.
+    #[inline]
+    pub fn end(&self) -> Option<Stop> {
+        self.lift();
+        self.stop.take()
+    }
+
+    /// Lets the command take any number of units.
+    #[inline]
+    pub fn lift(&self) {
+        self.short_work.set(0);
+    }
+
+    /// Returns true if the command is stopped when it proves to be long.
+    #[inline]
+    pub fn is_short(&self) -> bool {
+        self.short_work.get() > 0
+    }
+
+    /// Returns the memory quota of the command, whose limit is `bytes`.
+    #[inline]
+    pub fn memory_bytes(&self, bytes: u64) -> u64 {
+        if self.is_short() { bytes.min(SHORT_MEMORY_BYTES) } else { bytes }
+    }
+
+    #[inline]
+    pub fn is_stopped(&self) -> bool {
+        self.stop.get().is_some()
+    }
+
+    pub fn stop(&self, reason: Stop) {
+        self.stop.update(|earlier| earlier.or(Some(reason)));
+        self.checked_at.set(0);
+    }
+
+    /// Counts work. Returns false if the command is stopped.
+    #[inline]
+    pub fn spend(&self, units: usize) -> bool {
+        self.units.update(|spent| spent + units as u64);
+        self.units.get() < self.checked_at.get() || self.check()
+    }
+
+    #[cold]
+    fn check(&self) -> bool {
+        let units = self.units.get();
+        if self.is_short() {
+            let now = Instant::now();
+            let begun = self.begun.get().unwrap_or(now);
+            self.begun.set(Some(begun));
+            let is_slow = SLOW.iter().any(|&(least, time)| units >= least && now - begun >= time);
+            if is_slow || units >= self.short_work.get() {
+                self.stop(Stop::Long);
+            }
+        } else if self.job.as_ref().is_some_and(|job| job.is_cancelled()) {
+            self.stop(Stop::Cancelled);
+        }
+        if !self.is_stopped() {
+            self.checked_at.set(units + CHECKED_EVERY);
+        }
+        !self.is_stopped()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_command_is_long_after_many_units_or_some_slow_ones() {
+        let meter = Meter::default();
+        for (unit_ms, long_after) in [(0, 4096), (1, 64)] {
+            meter.begin(4096);
+            let mut units = 1;
+            while meter.spend(1) {
+                tokio::time::advance(Duration::from_millis(unit_ms)).await;
+                units += 1;
+            }
+            assert!(!meter.spend(0), "a stopped command stays stopped");
+            assert_eq!((units, meter.end()), (long_after, Some(Stop::Long)));
+        }
+        assert!(meter.spend(1 << 30), "only a command that has begun is counted");
+    }
+}
