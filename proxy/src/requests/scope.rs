@@ -131,9 +131,9 @@ impl Scope {
         })
     }
 
-    /// Splits a broadcast command into requests: one per group, or for KEYS one per chunk of slots.
+    /// Splits a broadcast command into requests: one per group, or for KEYS one per chunk of slots while it cannot be a job.
     pub fn parts(&self, command: Id, backend: &dyn Submit) -> Vec<BroadcastPart> {
-        if command != Id::Keys {
+        if command != Id::Keys || backend.format().allows(topology::Feature::Jobs) {
             let part = |(group, slots): &(GroupId, SlotSet)| BroadcastPart {
                 group: *group,
                 slots: slots.intersection(&self.0),

@@ -112,7 +112,7 @@ async fn observers_learn_of_a_long_write() {
 // covers: R17
 #[tokio::test]
 async fn the_long_reply_of_a_write_outlasts_its_leader() {
-    let mut cluster = TestCluster::start_for_faults(eager).await;
+    let mut cluster = TestCluster::start_for_faults(|config| config).await;
     let (leader, others) = cluster.leader_and_others("list").await;
     let (mut client, mut other) =
         (Connection::open(&others[0]).await.unwrap(), Connection::open(&others[1]).await.unwrap());

@@ -117,6 +117,7 @@ fn chosen(
             true => source.read(kv, len - window.end..len - window.start)?.into_iter().rev().collect(),
         });
     }
+    datatypes::memory::check_for::<(Bytes, Bytes)>(len as usize)?;
     let mut elements = source.read(kv, 0..len)?;
     // A result that is stored or seen by a script must not depend on a set's internal order, so sort it
     // anyway.

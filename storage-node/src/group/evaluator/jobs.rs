@@ -230,7 +230,9 @@ impl Evaluator {
             || writes && self.pending.loans().is_lending_paused(Instant::now())
     }
 
-    fn keep_batch_of_job(&mut self, incoming: Incoming) {
+    fn keep_batch_of_job(&mut self, mut incoming: Incoming) {
+        // Long arguments must not fill the inbox for as long as their job runs.
+        incoming.charge(&self.shared.wait_queue_memory);
         self.session_seqs.remove(incoming.batch.session);
         self.table.put(Wait::Job, incoming.batch.session, incoming);
         self.publish_jobs();

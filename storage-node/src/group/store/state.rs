@@ -239,6 +239,13 @@ impl GroupState {
         })
     }
 
+    /// Returns the number of keys in memory that a scan would have to sort first.
+    pub fn unsorted(&self, span: Span<'_>) -> usize {
+        let layers =
+            std::iter::once(&self.delta).chain(self.lower_layers()).filter(|layer| !layer.is_empty());
+        layers.map(|layer| layer.unsorted(span.from, span.to)).sum()
+    }
+
     /// Returns the bytes that only snapshots keep in memory.
     pub fn pinned_bytes(&self) -> usize {
         self.pinned.iter().filter(|(layer, _)| layer.strong_count() > 0).map(|(_, bytes)| bytes).sum()

@@ -74,6 +74,8 @@ impl View<'_> {
     fn admit_own(&mut self, stored: &[u8], usage: Use) -> Result<(), StoreError> {
         if self.has_holds() {
             self.admit_held(stored, usage)?;
+        } else if self.overlay.job.is_some() {
+            self.note_use(stored);
         }
         if self.overlay.loans.are_own_keys_free() || key::parse_head(stored).is_none() {
             return Ok(());

@@ -14,12 +14,14 @@ impl View<'_> {
         !self.overlay.loans.holds().is_empty()
     }
 
+    pub(super) fn hash_of_head(&self, stored: &[u8]) -> Option<u64> {
+        let head = key::parse_head(stored)?;
+        Some(KeySet::hash_of(self.overlay.databases(self.state).0.selected(head.db), head.key))
+    }
+
     /// Returns true if a job keeps the key with this head record from such a use.
     pub(super) fn is_held(&self, stored: &[u8], usage: Use) -> bool {
-        key::parse_head(stored).is_some_and(|head| {
-            let db = self.overlay.databases(self.state).0.selected(head.db);
-            self.overlay.loans.holds().forbid(KeySet::hash_of(db, head.key), usage)
-        })
+        self.hash_of_head(stored).is_some_and(|hash| self.overlay.loans.holds().forbid(hash, usage))
     }
 
     /// Checks the use of one of the group's own records, and notes the miss if a job forbids it.

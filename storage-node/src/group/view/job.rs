@@ -6,6 +6,7 @@ use std::{cell::Cell, ops::ControlFlow, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use datatypes::{Record, StoreError, Usage, key, kv::Visit};
+use hashbrown::HashSet;
 
 use super::{Lookups, Meter, Overlay, Pending, Stop, Tag, View};
 use crate::{
@@ -36,12 +37,21 @@ pub struct Job {
     pub stage: Option<Stage>,
     pub(super) search_timeout: Duration,
     accesses: Vec<Access>,
+    /// The hashes of the keys that a job has used which writes, and holds all keys.
+    pub used_keys: Option<HashSet<u64>>,
     cached_bytes: Cell<usize>,
 }
 
 impl Job {
     pub fn new(link: Arc<Link>, stage: Option<Stage>, search_timeout: Duration) -> Self {
-        Self { link, stage, search_timeout, accesses: Vec::new(), cached_bytes: Cell::new(0) }
+        Self {
+            link,
+            stage,
+            search_timeout,
+            accesses: Vec::new(),
+            used_keys: None,
+            cached_bytes: Cell::new(0),
+        }
     }
 
     pub(super) fn note_access(&mut self, head: &[u8], usage: Option<Usage>) {
@@ -99,6 +109,15 @@ impl View<'_> {
         self.overlay.job.as_mut()?.stage.as_mut()
     }
 
+    /// Notes the use of a record by a job.
+    pub(super) fn note_use(&mut self, stored: &[u8]) {
+        if let Some(hash) = self.hash_of_head(stored)
+            && let Some(used) = self.overlay.job.as_mut().and_then(|job| job.used_keys.as_mut())
+        {
+            used.insert(hash);
+        }
+    }
+
     /// Stages a put. Returns false if it must go into the overlay instead.
     pub(super) fn put_staged(&mut self, stored: &[u8], value: &[u8]) -> bool {
         let Overlay { job, layer, lengths, scan_cache, .. } = &mut *self.overlay;
@@ -147,10 +166,12 @@ impl View<'_> {
 
 impl Pending {
     /// Returns the overlay for a job of this leader, which may use these keys.
-    pub fn for_job(&mut self, job: Job, mut loans: Loans, keys: &KeySet) -> Box<Self> {
+    pub fn for_job(&mut self, mut job: Job, mut loans: Loans, keys: &KeySet) -> Box<Self> {
         let mut own = Box::<Self>::default();
         if let KeySet::Only(hashes) = keys {
             loans.hold(0, KeySet::AllBut(hashes.clone()), true);
+        } else if job.stage.is_some() {
+            job.used_keys = Some(HashSet::new());
         }
         *own.journal() = self.journal().for_job();
         own.overlay.loans = loans;

@@ -7,6 +7,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use datatypes::memory::Request;
 use parking_lot::{Mutex, MutexGuard};
 use tikv_jemalloc_ctl::thread::{ThreadLocal, allocatedp, deallocatedp};
 
@@ -36,6 +37,10 @@ impl Counters {
 /// The divisor of a command's quota that gives the memory from which on it is large.
 const LARGE_DIVISOR: u64 = 16;
 
+/// The most memory of a command that is not long, and the most that it may ask for to work on many values.
+const SHORT_BYTES_MAX: u64 = 8 << 20;
+const SHORT_VALUES_BYTES_MAX: usize = 1 << 20;
+
 /// The lock that lets only one thread at a time run a large command, so that all of them share one quota.
 static LARGE_COMMAND: Mutex<()> = Mutex::new(());
 
@@ -52,7 +57,7 @@ pub struct QuotaGuard(());
 
 impl QuotaGuard {
     pub fn begin(quota: MemoryQuota) -> Self {
-        datatypes::memory::set_meter(|bytes| RUNNING.get().is_none_or(|quota| quota.grants(bytes)));
+        datatypes::memory::set_meter(|request| RUNNING.get().is_none_or(|quota| quota.answer(request)));
         RUNNING.set(Some(quota));
         IS_REFUSED.set(false);
         Self(())
@@ -85,6 +90,8 @@ pub struct MemoryQuota {
     /// The bytes from which on the command is large, unless it is a job. Jobs [reserve](jobs::reserve) their memory instead.
     large: u64,
     is_job: bool,
+    /// True if the command becomes a job when it is refused.
+    is_short: bool,
 }
 
 impl MemoryQuota {
@@ -97,6 +104,7 @@ impl MemoryQuota {
             bytes,
             large: bytes / LARGE_DIVISOR,
             is_job: false,
+            is_short: false,
         }
     }
 
@@ -104,7 +112,9 @@ impl MemoryQuota {
     #[inline]
     pub fn of_view(bytes: u64, overlay: &Overlay) -> Self {
         let quota = Self::new(bytes);
-        Self { bytes: overlay.meter.memory_bytes(bytes), is_job: overlay.job.is_some(), ..quota }
+        let is_short = overlay.meter.is_short();
+        let bytes = if is_short { bytes.min(SHORT_BYTES_MAX) } else { bytes };
+        Self { bytes, is_short, is_job: overlay.job.is_some(), ..quota }
     }
 
     /// Runs `work` without counting its memory towards this quota, which must be that of the running command.
@@ -132,6 +142,15 @@ impl MemoryQuota {
 
     pub fn is_used_up(&self) -> bool {
         !self.grants(0)
+    }
+
+    fn answer(&self, request: Request) -> bool {
+        match request {
+            Request::Values(bytes) if self.is_short && bytes > SHORT_VALUES_BYTES_MAX => {
+                self.grants(usize::MAX)
+            }
+            Request::Bytes(bytes) | Request::Values(bytes) => self.grants(bytes),
+        }
     }
 
     /// Returns true if the command may allocate `bytes` more, and otherwise marks it as refused. A large command first waits

@@ -5,6 +5,7 @@
 
 use std::{cell::Cell, sync::Arc, time::Duration};
 
+use daemon::cores::thread_time;
 use tokio::time::Instant;
 
 use crate::group::jobs::Link;
@@ -12,12 +13,15 @@ use crate::group::jobs::Link;
 /// The bytes that count as one unit when they are read, and when they are written.
 pub const READ_BYTES_PER_UNIT: usize = 1 << 10;
 pub const WRITTEN_BYTES_PER_UNIT: usize = 1 << 9;
+/// The keys of the delta that count as one unit when a scan has to sort them first.
+pub const SORTED_KEYS_PER_UNIT: usize = 2;
 /// The units between two looks at the clock.
 const CHECKED_EVERY: u64 = 32;
-/// The pairs of units and time from which on a command is long. With few units, the thread has more likely lost its core.
-const SLOW: [(u64, Duration); 2] = [(1024, Duration::from_millis(2)), (64, Duration::from_millis(10))];
-/// The most memory of a command that is not long.
-const SHORT_MEMORY_BYTES: u64 = 8 << 20;
+/// The time after which a command's processor time is measured, and the processor time from then on that makes it long.
+const MEASURED_AFTER: Duration = Duration::from_millis(1);
+const PROCESSOR_TIME_MAX: Duration = Duration::from_millis(1);
+/// The time that makes a command long even if it only waits for the disk. Within less, its thread may just have lost its core.
+const TIME_MAX: Duration = Duration::from_millis(10);
 
 /// The reason why a command is rolled back, whatever its handler returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +41,8 @@ pub struct Meter {
     short_work: Cell<u64>,
     /// The time of the first check.
     begun: Cell<Option<Instant>>,
+    /// The thread's processor time when the command had run for [`MEASURED_AFTER`].
+    measured_from: Cell<Option<Duration>>,
     stop: Cell<Option<Stop>>,
     job: Option<Arc<Link>>,
 }
@@ -75,12 +81,6 @@ impl Meter {
         self.short_work.get() > 0
     }
 
-    /// Returns the memory quota of the command, whose limit is `bytes`.
-    #[inline]
-    pub fn memory_bytes(&self, bytes: u64) -> u64 {
-        if self.is_short() { bytes.min(SHORT_MEMORY_BYTES) } else { bytes }
-    }
-
     #[inline]
     pub fn is_stopped(&self) -> bool {
         self.stop.get().is_some()
@@ -98,15 +98,27 @@ impl Meter {
         self.units.get() < self.checked_at.get() || self.check()
     }
 
+    fn is_slow(&self) -> bool {
+        let Some(begun) = self.begun.get() else {
+            self.begun.set(Some(Instant::now()));
+            self.measured_from.set(None);
+            return false;
+        };
+        let ran = begun.elapsed();
+        ran >= TIME_MAX
+            || ran >= MEASURED_AFTER && {
+                let time = thread_time();
+                let from = self.measured_from.get().unwrap_or(time);
+                self.measured_from.set(Some(from));
+                time.saturating_sub(from) >= PROCESSOR_TIME_MAX
+            }
+    }
+
     #[cold]
     fn check(&self) -> bool {
         let units = self.units.get();
         if self.is_short() {
-            let now = Instant::now();
-            let begun = self.begun.get().unwrap_or(now);
-            self.begun.set(Some(begun));
-            let is_slow = SLOW.iter().any(|&(least, time)| units >= least && now - begun >= time);
-            if is_slow || units >= self.short_work.get() {
+            if units >= self.short_work.get() || self.is_slow() {
                 self.stop(Stop::Long);
             }
         } else if self.job.as_ref().is_some_and(|job| job.is_cancelled()) {

@@ -525,7 +525,9 @@ impl KvMut for View<'_> {
         if collection.is_some() && self.overlay.job.is_none() && self.delete_if_few(&from, &to) {
             return;
         }
-        if datatypes::key::spans_heads(&from) && self.needs_leader() {
+        if datatypes::key::spans_heads(&from)
+            && (self.needs_leader() || self.is_guarded() && !self.overlay.loans.admit_all_held(Use::Write))
+        {
             return;
         }
         match collection {

@@ -10,7 +10,8 @@ use datatypes::{
 };
 
 use super::{
-    DiskReads, READ_BYTES_PER_UNIT, View,
+    DiskReads, View,
+    meter::{READ_BYTES_PER_UNIT, SORTED_KEYS_PER_UNIT},
     scan_cache::{Gap, Pair, Pairs},
 };
 use crate::group::store::{
@@ -67,6 +68,9 @@ impl View<'_> {
         let mut usage = self.quota.usage();
         let mut over_quota = false;
         let meter = std::mem::take(&mut self.overlay.meter);
+        let state = self.state;
+        let may_sort =
+            |span: Span<'_>| !meter.is_short() || meter.spend(state.unsorted(span) / SORTED_KEYS_PER_UNIT);
         let mut metered = |key: &[u8], value: &[u8]| {
             quota.exempt_since(usage);
             over_quota = quota.is_used_up() || !meter.spend(1 + value.len() / READ_BYTES_PER_UNIT);
@@ -77,7 +81,7 @@ impl View<'_> {
         let scanned = if is_staged {
             self.scan_staged(span, &mut metered)
         } else {
-            self.scan_cache_and_gaps(span, &mut metered)
+            self.scan_cache_and_gaps(span, may_sort, &mut metered)
         };
         self.overlay.meter = meter;
         quota.exempt_since(usage);
@@ -89,12 +93,16 @@ impl View<'_> {
     fn scan_cache_and_gaps(
         &mut self,
         span: Span<'_>,
+        may_sort: impl Fn(Span<'_>) -> bool,
         visit: &mut impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let mut read: Option<Key> = None;
         loop {
             let rest = read.as_deref().map_or(span, |bound| span.after((bound, bound)));
             let Some(gap) = self.scan_cached(rest, visit)? else { return Ok(()) };
+            if !may_sort(rest) {
+                return self.fail_overfull();
+            }
             let Some(bound) = self.scan_gap(span, &gap, visit)? else { return Ok(()) };
             read = Some(bound);
         }

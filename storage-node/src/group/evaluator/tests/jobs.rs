@@ -179,6 +179,11 @@ async fn the_next_leader_applies_the_rest_of_committed_changes_before_anybody_re
     let script = "for at = 1, 5000 do redis.call('SET', at, at) end";
     let eval = job(2, 1, (Id::Eval, wire::FLAG_ANY_SLOTS, &[script, "0"]));
     assert_eq!(leader.outcome(eval).await, "$-1\r\n");
+    assert_eq!(
+        leader.outcome(run(0, 0, &[(Id::Exists, 0, &["big"])])).await,
+        ":1\r\n",
+        "it has not used that key"
+    );
     assert!(leader.job_records() > 1, "the changes are only stored");
     let leader = leader.restart_and_serve().await;
     assert_eq!(leader.outcome(waiting(3, 0, (Id::Dbsize, 0, &[]))).await, ":5001\r\n");

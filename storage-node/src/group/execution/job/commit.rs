@@ -53,7 +53,11 @@ impl Execution<'_> {
         }
         match finished.changes {
             Some(_) => self.pending.loans().release(job),
-            None => self.pending.loans().hold(job, admitted.keys.clone(), true),
+            None => self.pending.loans().hold(
+                job,
+                finished.used_keys.unwrap_or_else(|| admitted.keys.clone()),
+                true,
+            ),
         }
         self.pending.count_job(finished.lookups, &finished.accesses, time_ms);
         for announcement in finished.announcements {

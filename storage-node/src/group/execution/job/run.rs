@@ -25,7 +25,7 @@ use crate::{
             records::{self, Kind, Slice},
         },
         journal::Journal,
-        loans::{self, Loans},
+        loans::{self, KeySet, Loans},
         observers::Observers,
         queues::Incoming,
         schedule::Table,
@@ -78,6 +78,8 @@ pub struct Finished {
     pub(super) reply: JobReply,
     /// The changes as one slice; `None` if they are stored in the job's records.
     pub(super) changes: Option<Bytes>,
+    /// The keys that a job has used which holds all.
+    pub(super) used_keys: Option<KeySet>,
     /// The scripts that EVAL has stored.
     pub(super) scripts: Vec<Bytes>,
     pub(super) announcements: Vec<Announcement>,
@@ -235,11 +237,14 @@ impl Execution<'_> {
         let reply =
             self.encode(command, result, spool, &link).map_err(|_| Ended::Failed(CommandError::DiskFull))?;
         let changes = self.store_changes(&link).map_err(|error| Ended::Failed(error.into()))?;
+        let used_keys =
+            self.pending.job().and_then(|job| job.used_keys.take()).map(|it| KeySet::Only(Arc::new(it)));
         let scripts =
             self.pending.system_records().filter_map(|(stored, value)| cache::body_in(stored, value));
         Ok(Ended::Finished(Box::new(Finished {
             reply,
             changes,
+            used_keys,
             scripts: scripts.map(Bytes::copy_from_slice).collect(),
             announcements: std::mem::take(&mut self.pending.notifications().events),
             journal: std::mem::take(self.pending.journal()),

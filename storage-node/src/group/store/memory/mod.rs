@@ -244,6 +244,11 @@ impl<T: Copy> Layer<T> {
         self.peek(key).is_some() || self.clearing(key).is_some()
     }
 
+    /// Returns the number of keys that a scan of this range would have to sort first.
+    pub fn unsorted(&self, from: &[u8], to: &[u8]) -> usize {
+        self.tables_of(from, to).map(|at| self.tables[at].unsorted()).sum()
+    }
+
     /// Returns the number of points.
     pub fn len(&self) -> usize {
         self.len

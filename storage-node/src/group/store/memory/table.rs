@@ -118,6 +118,14 @@ impl<T: Copy> Table<T> {
         removed.extend(keys.filter_map(|key| self.points.remove_entry(&key[..])));
     }
 
+    /// Returns the number of keys that [`Self::sorted`] would have to sort.
+    pub fn unsorted(&self) -> usize {
+        match self.sorted.get() {
+            Some(_) => 0,
+            None => self.outdated.lock().as_ref().map_or(self.points.len(), |order| order.added.len()),
+        }
+    }
+
     fn drop_order(&mut self) {
         self.sorted.take();
         self.outdated.get_mut().take();
