@@ -187,13 +187,14 @@ impl Assignment {
     ) -> Result<(), StoreError> {
         let newest = desired.namespaces.changing().map(|(_, rule)| rule.since.0).max();
         let Some(newest) = newest.filter(|&newest| meta.searched_version() < newest) else { return Ok(()) };
-        // A key that was lent before the rule may come back with a value.
+        // A key that was lent before the rule may come back with a value, and so may one whose job has committed.
         let is_covered = |name: &[u8]| {
             datatypes::key::parse_head(name).is_none_or(|head| {
                 !datatypes::database::is_shards(head.db) && desired.namespaces.of(head.key).is_some()
             })
         };
-        let has_lent = pending.loans().lender().loans().any(|(name, ..)| is_covered(name));
+        let has_lent = pending.holds().has_exclusive()
+            || pending.loans().lender().loans().any(|(name, ..)| is_covered(name));
         if state.applied.namespaces != desired.namespaces || self.namespaces.is_some() || has_lent {
             return Ok(());
         }

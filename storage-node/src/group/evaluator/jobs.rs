@@ -91,7 +91,7 @@ pub(super) struct Jobs {
     pub uncommitted: Vec<Uncommitted>,
     pub remainders: VecDeque<Remainder>,
     /// The sessions of the batches that wait to begin, oldest first.
-    queued: VecDeque<u64>,
+    pub queued: VecDeque<u64>,
     /// True if a job may be able to go on, and true if one waits for something that no event announces.
     pub is_due: bool,
     pub is_throttled: bool,
@@ -356,6 +356,7 @@ impl Evaluator {
         let sessions =
             Vec::from_iter(self.table.all(&[Wait::Job]).filter(is_unawaited).map(|it| it.batch.session));
         self.cancel_jobs(|job| sessions.contains(&job.session));
+        self.jobs.queued.retain(|session| !sessions.contains(session));
         for session in sessions {
             let incoming = self.table.take(Wait::Job, session).expect("the batch of a job is in the table");
             let mut replies = Vec::new();

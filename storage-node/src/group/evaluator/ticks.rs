@@ -108,6 +108,7 @@ impl Evaluator {
         self.table.backlog.extend(self.shared.inbox.take());
         // The bookings stay, and a suspended batch goes on.
         self.cancel_jobs(|_| true);
+        self.jobs.queued.clear();
         self.table.refuse(
             &[Wait::Disk, Wait::Order, Wait::Stream, Wait::Keys, Wait::Job, Wait::Verdict],
             0,

@@ -120,7 +120,7 @@ impl Execution<'_> {
         let cx = self.context(command);
         let time_ms = self.time_ms;
         let planted = self.shared.settings.planted;
-        let has_lent = self.pending.has_lent();
+        let has_lent = self.pending.has_lent() || self.pending.holds().has_exclusive();
         let replication = Head::applied(self.state).map(|head| head.end());
         let awaits_standby = self.pending.awaits_standby(time_ms);
         let remembers = !is_step && self.facts.format.allows(Feature::RememberedStandbys);

@@ -133,6 +133,7 @@ pub struct Executor {
 
 impl Executor {
     pub fn new(shared: Arc<Shared>, raft: Raft<StateMachine>) -> Self {
+        scripts::limit_memory(shared.settings.command_bytes as usize);
         let random = Random::new(shared.node.entropy.next_u64());
         let (scripts, sequences, evictor) = Default::default();
         Self {

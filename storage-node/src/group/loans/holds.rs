@@ -78,6 +78,11 @@ impl Holds {
         self.0.iter().any(|hold| hold.is_exclusive)
     }
 
+    /// Returns each job with the keys that it holds.
+    pub fn list(&self) -> Vec<(u64, KeySet)> {
+        self.0.iter().map(|hold| (hold.job, hold.keys.clone())).collect()
+    }
+
     fn against(&self, usage: Use) -> impl Iterator<Item = &Hold> {
         self.0.iter().filter(move |hold| hold.is_exclusive || usage == Use::Write)
     }

@@ -14,7 +14,7 @@ const CURSORS_MAX: usize = 1024;
 const KEY_BYTES_MAX: usize = 4 << 10;
 
 /// The keys at which the most recent SCAN cursors continue.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub struct CursorCache {
     keys: HashMap<u64, Bytes>,
     /// The cached cursors, oldest first.
@@ -30,6 +30,12 @@ impl CursorCache {
         if self.order.len() > CURSORS_MAX {
             self.order.pop_front().into_iter().for_each(|oldest| drop(self.keys.remove(&oldest)));
         }
+    }
+
+    /// Returns the cursor that was added last, with its key.
+    pub fn latest(&self) -> Option<(u64, Bytes)> {
+        let &number = self.order.back()?;
+        Some((number, self.get(number)?))
     }
 
     pub fn get(&self, number: u64) -> Option<Bytes> {

@@ -3,10 +3,14 @@
 //! A command may read a held key until its job commits. The key of a part does not tell to which key it belongs, so a command
 //! that has read a held key may write no key at all.
 
-use datatypes::{StoreError, key};
+use bytes::Bytes;
+use datatypes::{StoreError, key, kv::Visit, record};
 
 use super::View;
-use crate::group::loans::{KeySet, Use};
+use crate::group::{
+    loans::{KeySet, Use},
+    store::Span,
+};
 
 impl View<'_> {
     #[inline]
@@ -40,6 +44,30 @@ impl View<'_> {
             return Err(StoreError::NotCached);
         }
         Ok(())
+    }
+
+    /// Scans slots, and misses a held key that has expired, because its job may yet extend its life.
+    pub(super) fn scan_beside_holds(
+        &mut self,
+        span: Span<'_>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StoreError> {
+        let now_ms = self.overlay.facts.time_ms;
+        let mut expired = Vec::new();
+        self.scan_own(span, &mut |stored, value| {
+            let has_expired =
+                || record::peek(value).is_ok_and(|(_, expiry_ms)| expiry_ms.is_some_and(|at| at <= now_ms));
+            if key::parse_head(stored).is_some() && has_expired() {
+                expired.push(Bytes::copy_from_slice(stored));
+            }
+            visit(stored, value)
+        })?;
+        let Some(held) = expired.iter().find(|stored| self.is_held(stored, Use::Write)) else {
+            return Ok(());
+        };
+        self.held_key = Some(self.own_name(held));
+        self.miss_held_key();
+        Err(StoreError::NotCached)
     }
 
     /// Makes the command wait for the held key that it has read, if there is one.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use datatypes::{Record, StoreError, Usage, key, kv::Visit};
 use hashbrown::HashSet;
 
-use super::{Lookups, Meter, Overlay, Pending, Stop, Tag, View};
+use super::{Lookups, Meter, Overlay, Pending, Stop, Tag, View, cursor_cache::CursorCache};
 use crate::{
     engine::EngineError,
     group::{
@@ -173,6 +173,9 @@ impl Pending {
         } else if job.stage.is_some() {
             job.used_keys = Some(HashSet::new());
         }
+        if matches!(keys, KeySet::All) {
+            own.overlay.cursors = self.overlay.cursors.clone();
+        }
         *own.journal() = self.journal().for_job();
         own.overlay.loans = loans;
         own.overlay.facts = self.overlay.facts.for_job();
@@ -186,6 +189,10 @@ impl Pending {
     #[inline]
     pub fn job(&mut self) -> Option<&mut Job> {
         self.overlay.job.as_deref_mut()
+    }
+
+    pub fn cursors(&mut self) -> &mut CursorCache {
+        &mut self.overlay.cursors
     }
 
     pub fn take_accesses(&mut self) -> Vec<Access> {

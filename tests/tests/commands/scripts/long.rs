@@ -74,8 +74,8 @@ async fn a_script_is_stopped_through_any_proxy_and_leaves_nothing() {
     assert_eq!(call(&mut clients[0], &["CONFIG", "SET", "lua-time-limit", "10"]).await, "OK");
     assert_eq!(call(&mut clients[0], &["CONFIG", "GET", "busy-reply-*"]).await, "[busy-reply-threshold 10]");
     let endless = "redis.call('SET', KEYS[1], 1) while true do pcall(function() while true do end end) end";
-    let script = begin(addresses[0].clone(), &["EVAL", endless, "1", "k"]);
-    refused_in_the_end(&mut clients[0], &["DEL", "k"], BUSY).await;
+    let script = begin(addresses[0].clone(), &["EVAL", endless, "2", "k", "held"]);
+    refused_in_the_end(&mut clients[0], &["INCR", "held"], BUSY).await;
     assert_eq!(call(&mut clients[0], &["GET", "k"]).await, "nil");
     assert_eq!(call(&mut clients[1], &["SCRIPT", "KILL"]).await, "OK");
     assert!(script.await.unwrap().starts_with(KILLED));
@@ -105,8 +105,8 @@ async fn a_script_is_stopped_through_any_proxy_and_leaves_nothing() {
 
     let library = "#!lua name=long\nredis.register_function('endless', function() while true do end end)";
     assert_eq!(call(&mut clients[2], &["FUNCTION", "LOAD", library]).await, "long");
-    let function = begin(addresses[0].clone(), &["FCALL", "endless", "1", "k"]);
-    refused_in_the_end(&mut clients[0], &["DEL", "k"], BUSY_FUNCTION).await;
+    let function = begin(addresses[0].clone(), &["FCALL", "endless", "1", "held"]);
+    refused_in_the_end(&mut clients[0], &["INCR", "held"], BUSY_FUNCTION).await;
     assert_eq!(call(&mut clients[2], &["SCRIPT", "KILL"]).await, BUSY_FUNCTION);
     assert_eq!(call(&mut clients[2], &["FUNCTION", "KILL"]).await, "OK");
     let stopped = function.await.unwrap();

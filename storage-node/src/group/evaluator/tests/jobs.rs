@@ -242,3 +242,43 @@ async fn a_leader_without_its_lease_takes_no_snapshot_unless_a_bug_is_planted() 
         assert_eq!(is_answered, planted.has(Bug::SnapshotWithoutLease));
     }
 }
+
+#[tokio::test]
+async fn no_read_sees_a_key_expire_whose_life_a_job_may_extend() {
+    let leader = Leader::for_jobs(Planted::default()).await;
+    leader.write(2, Id::Set, &["lease", "1", "PX", "1500"]).await;
+    let script = format!("redis.call('PERSIST', KEYS[3]) {COPY_FOR_EVER}");
+    let script = leader.submit_batch(job(
+        3,
+        1,
+        (Id::Eval, wire::FLAG_ANY_SLOTS, &[&script, "3", "big", "copy", "lease"]),
+    ));
+    until(|| leader.job_records() > 0).await;
+    sleep(Duration::from_millis(1600)).await;
+    let undeclared = "return redis.call('EXISTS', 'lease')";
+    let keys = "return #redis.call('KEYS', 'lease')";
+    let reads: [Command<'_>; 3] =
+        [(Id::Exists, 0, &["lease"]), (Id::EvalRo, 0, &[undeclared, "0"]), (Id::EvalRo, 0, &[keys, "0"])];
+    let mut waiters = Vec::new();
+    for (session, read) in (4..).zip(reads) {
+        assert_eq!(leader.outcome(run(0, 0, &[read])).await, encoding_of(&Outcome::Deferred));
+        waiters.push(leader.submit_batch(job(session, 0, read)));
+    }
+    until(|| {
+        leader.replica.shared().stats.runs_in_wait_queue.load(std::sync::atomic::Ordering::Relaxed) == 3
+    })
+    .await;
+    assert_eq!(leader.read(Id::StopScript, &["script"]).await, "+OK\r\n");
+    assert!(text(reply(&script).await).contains("killed"));
+    for waiter in waiters {
+        assert_eq!(text(reply(&waiter).await), ":0\r\n");
+    }
+}
+
+#[tokio::test]
+async fn a_reply_that_nobody_has_fetched_does_not_keep_a_stopped_replica_open() {
+    let leader = Leader::for_jobs(Planted::default()).await;
+    assert!(LongReply::decode(&leader.outcome(job(2, 0, (Id::Smembers, 0, &["big"]))).await).is_some());
+    let leader = leader.restart_and_serve().await;
+    assert_eq!(leader.read(Id::Scard, &["big"]).await, format!(":{MEMBERS}\r\n"));
+}

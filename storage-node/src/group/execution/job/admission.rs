@@ -40,7 +40,11 @@ pub struct Admitted {
     pub keys: KeySet,
     /// The keys that it holds instead, by a planted bug.
     pub planted_hold: Option<KeySet>,
+    /// The keys that other jobs hold, which a read must not see expire.
+    pub held: Vec<(u64, KeySet)>,
     pub is_out_of_memory: bool,
+    /// The group time of the admission.
+    pub time_ms: u64,
     /// The latest time as of which the job may judge expiry.
     pub time_ms_max: u64,
     /// The stamp that shows whether the keys of a tracking client have changed while the job ran.
@@ -143,11 +147,11 @@ impl Execution<'_> {
 
     fn admit_keys(&mut self, command: &WireCommand<'_>) -> Admission {
         let usage = if self.incoming.batch.seq > 0 { Use::Write } else { Use::Read };
-        let admit_all = |this: &mut Self| {
+        let admit_all = |this: &mut Self, usage| {
             let loans = this.pending.loans();
             loans.admit_all(Breadth::OwnGroup).is_ok() && loans.admit_all_held(usage)
         };
-        let mut is_whole = usage == Use::Read && admit_all(self);
+        let mut is_whole = usage == Use::Read && admit_all(self, usage);
         self.pending.loans().forget_misses();
         let Some(named) = self.admit_named(command, usage) else {
             return Admission::Refused(Refusal::WrongGroup);
@@ -158,8 +162,11 @@ impl Execution<'_> {
         if command.id == Id::SearchPart as u16 {
             time_ms_max = self.pending.loans().admit_search(&|_| true).unwrap_or_default();
             is_whole = true;
-        } else if self.incoming.needs_all_keys || finds_own_keys {
-            is_whole = admit_all(self);
+        } else if self.incoming.needs_all_keys {
+            // A read comes back also if it has found that a held key has expired.
+            is_whole = admit_all(self, Use::Write);
+        } else if finds_own_keys {
+            is_whole = admit_all(self, usage);
         }
         if let (true, [watched, _]) = (command.id == Id::Transaction as u16, &*command.args)
             && self.check_watches(watched).is_some()
@@ -175,7 +182,9 @@ impl Execution<'_> {
         Admission::Admitted(Admitted {
             keys: if is_whole { KeySet::All } else { KeySet::Only(Arc::new(named)) },
             planted_hold,
+            held: self.pending.holds().list(),
             is_out_of_memory: self.is_out_of_memory,
+            time_ms: self.time_ms,
             time_ms_max,
             stamp: if is_tracked { self.pending.read_stamps().issue(self.random.next_u64()) } else { 0 },
         })
@@ -196,9 +205,6 @@ impl Execution<'_> {
             }
             if loans.holds().forbid(hash, usage) {
                 loans.miss_held(key::head(db, name));
-            } else if loans.holds().forbid(hash, Use::Write) {
-                // This misses the key if it has expired since its job began.
-                _ = self.exists(db, name);
             }
         };
         command.each_key(&mut admit);

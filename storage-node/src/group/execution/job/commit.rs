@@ -53,12 +53,14 @@ impl Execution<'_> {
         }
         match finished.changes {
             Some(_) => self.pending.loans().release(job),
-            None => self.pending.loans().hold(
-                job,
-                finished.used_keys.unwrap_or_else(|| admitted.keys.clone()),
-                true,
-            ),
+            None => {
+                // The keys change now, although their records change only with the slices.
+                self.pending.read_stamps().note_all();
+                let keys = finished.used_keys.unwrap_or_else(|| admitted.keys.clone());
+                self.pending.loans().hold(job, keys, true);
+            }
         }
+        finished.cursor.into_iter().for_each(|(number, key)| self.pending.cursors().set(number, &key));
         self.pending.count_job(finished.lookups, &finished.accesses, time_ms);
         for announcement in finished.announcements {
             match announcement {

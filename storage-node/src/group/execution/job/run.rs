@@ -86,6 +86,8 @@ pub struct Finished {
     pub(super) journal: Journal,
     pub(super) lookups: Lookups,
     pub(super) accesses: Vec<Access>,
+    /// The last cursor that a SCAN has returned, and the key at which it continues.
+    pub(super) cursor: Option<(u64, Bytes)>,
     /// The encoded keys that were read for a tracking client.
     pub(super) reads: Vec<u8>,
     pub(super) side_effects: Aside,
@@ -119,8 +121,13 @@ impl Executor {
         let batch = &incoming.batch;
         let stage = (batch.seq > 0).then(|| Stage::new(link.clone(), &snapshot, &shared.settings));
         let job = Job::new(link, stage, Duration::from_millis(batch.queue_wait_ms));
-        let loans = Loans::new(shared.group, 0, shared.settings.planted);
-        let time_ms = time_ms.min(admitted.time_ms_max);
+        let mut loans = Loans::new(shared.group, 0, shared.settings.planted);
+        let mut time_ms = time_ms.min(admitted.time_ms_max);
+        if batch.seq == 0 {
+            // A write that the snapshot lacks may extend the life of a key, so a read is judged as of its admission.
+            time_ms = time_ms.min(admitted.time_ms.max(snapshot.applied.time_ms));
+            admitted.held.iter().for_each(|(job, keys)| loans.hold(*job, keys.clone(), false));
+        }
         Order {
             executor: Self {
                 scripts: self.scripts.for_job(time_ms),
@@ -145,7 +152,9 @@ impl Order {
     pub fn run(mut self) -> Ended {
         let mut observers = Observers::new(0, &self.executor.shared.node.quota);
         let mut table = Table::default();
-        let shared = self.executor.shared.clone();
+        // The group keeps the spool, so that must not keep the group.
+        let (disk_space, spool_dir) =
+            (self.executor.shared.node.disk_space.clone(), self.executor.shared.settings.spool_dir.clone());
         let mut execution = self.executor.begin(
             &self.incoming,
             &self.snapshot,
@@ -158,10 +167,9 @@ impl Order {
         let Some(Ok(command)) = wire::commands(&self.incoming.batch.commands).next() else {
             return Ended::Failed(CommandError::Syntax);
         };
-        let spool =
-            Spool::new(shared.settings.spool_dir.clone(), execution.whole_reply_bytes(), move |bytes| {
-                bytes <= shared.node.disk_space.bytes() / 2
-            });
+        let spool = Spool::new(spool_dir, execution.whole_reply_bytes(), move |bytes| {
+            bytes <= disk_space.bytes() / 2
+        });
         let (spool, result) = spool.lend(|| execution.run_to_end(&command));
         result.and_then(|ran| execution.finish(&command, ran, spool)).unwrap_or_else(|ended| ended)
     }
@@ -250,6 +258,7 @@ impl Execution<'_> {
             journal: std::mem::take(self.pending.journal()),
             lookups: self.pending.lookups(),
             accesses: self.pending.take_accesses(),
+            cursor: self.pending.cursors().latest(),
             reads: self.tracking.reads,
             side_effects: self.side_effects,
             needs_entry,

@@ -5,6 +5,10 @@ use std::{
     cell::{Cell, RefCell},
     collections::HashMap,
     rc::Rc,
+    sync::{
+        LazyLock,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 use daemon::memory::Budget;
@@ -15,6 +19,9 @@ use super::deadline::Deadline;
 
 /// The most idle Lua engines that a thread keeps.
 const IDLE_MAX: usize = 2;
+
+/// The memory of each Lua engine. Like the pools, it belongs to the process and not to a group.
+static MEMORY_BYTES: LazyLock<AtomicUsize> = LazyLock::new(|| Budget::of_process().command.into());
 
 thread_local! {
     static IDLE: RefCell<Vec<Engine>> = const { RefCell::new(Vec::new()) };
@@ -60,6 +67,11 @@ impl Drop for Ticket {
     }
 }
 
+/// Sets the memory of the engines that are created from now on.
+pub fn limit_memory(bytes: usize) {
+    MEMORY_BYTES.store(bytes, Relaxed);
+}
+
 /// Takes an idle Lua engine from the pool, or creates one.
 pub fn take() -> Result<Engine, ScriptError> {
     match IDLE.with_borrow_mut(Vec::pop) {
@@ -68,7 +80,7 @@ pub fn take() -> Result<Engine, ScriptError> {
             let usual = Limits::default();
             let budget = Budget::of_process();
             Engine::new(Limits {
-                memory_bytes: budget.command,
+                memory_bytes: MEMORY_BYTES.load(Relaxed),
                 reply_bytes_max: usual.reply_bytes_max.min(budget.command),
                 compiler: CompilerMemory { assured_bytes: budget.command, free_bytes },
                 ..usual

@@ -28,13 +28,16 @@ use scripting::{ScriptContext, ScriptError, ServerInfo, StopReason, Stopped, Tab
 use tokio::time::Instant;
 use topology::{GroupId, Namespaces};
 
-pub use self::cache::{all as stored_scripts, count as stored_count};
 use self::{
     authorization::{Restrictions, ScriptUser},
     deadline::Deadline,
     engines::{Lua, Ticket},
     request::ScriptRequest,
     side_effects::SideEffects,
+};
+pub use self::{
+    cache::{all as stored_scripts, count as stored_count},
+    engines::limit_memory,
 };
 use super::{Execution, Executor, Interrupted, Step, messages::message, runs::VOID_MAX};
 use crate::{
