@@ -157,7 +157,9 @@ async fn reads_do_not_wait_for_a_write_that_no_majority_has_room_for() {
 
     // The followers hear heartbeats, but get the entry only once their disks are full.
     machines.network.drop_packets(leader, &[], &["tcp dport 7400 meta length > 1000"]);
-    writer.write(&encode(["SET", "key", &"x".repeat(5 << 20)])).await.unwrap();
+    // A script that flushes a database is no job, and so has one long entry.
+    let script = "redis.call('FLUSHDB') return redis.call('SET', KEYS[1], ARGV[1])";
+    writer.write(&encode(["EVAL", script, "1", "key", &"x".repeat(5 << 20)])).await.unwrap();
     wait::until_true("the leader logs it", TIMEOUT, async || {
         metrics::sum(&address(leader, STORAGE_HTTP_PORT), "miraft_storage_group_log_bytes").await.unwrap()
             > 5 << 20

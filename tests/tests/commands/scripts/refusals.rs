@@ -102,7 +102,7 @@ async fn a_script_or_transaction_that_is_refused_halfway_leaves_nothing() {
         jobs.script_is_undone(code, error).await;
     }
     jobs.transaction_is_undone(&["BITOP", "NOT", "to", "sparse"], too_much).await;
-    let refused = call(&mut client, &["GET", "sparse"]).await;
+    let refused = call(&mut client, &["EVAL", "return redis.call('GET', KEYS[1])", "1", "sparse"]).await;
     assert!(
         refused.contains("may use 33554432 bytes") && refused.contains("`command_memory_bytes`"),
         "{refused}"

@@ -192,6 +192,8 @@ async fn used_memory_follows_large_collections_and_partial_flushes() {
     end";
     for clear in [&["DEL {a}h z l x", "FLUSHDB"][..], &["FLUSHDB"]] {
         client.call([b"EVAL", fill.as_bytes(), b"0", &VALUE[..100]]).await.unwrap();
+        // This waits until the script's changes are applied, and so counted.
+        expect(&mut client, &[("DBSIZE", "3004")]).await;
         let used = number(&mut client, "used_memory").await;
         assert!((1_100_000..2_500_000).contains(&used), "{used}");
         for command in clear {

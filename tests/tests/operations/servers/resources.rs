@@ -171,7 +171,9 @@ async fn a_server_with_default_options_lives_in_512_megabytes() {
         client.call(["EVAL", "local all = {} for n = 1, 99 do all[n] = ('x'):rep(1e6 + n) end", "0"]).await;
     assert!(script.unwrap().to_string().starts_with("-ERR not enough memory"));
     play(&mut client, "SETRANGE sparse 400000000 x => 400000001\nSTRLEN value => 100000").await;
-    assert!(run(&mut client, "GET sparse").await.contains("`command_memory_bytes`"));
+    assert_eq!(client.run("GET sparse").await.unwrap().bytes().map(<[u8]>::len), Some(400_000_001));
+    let in_script = run(&mut client, "EVAL return#redis.call('GET',KEYS[1]) 1 sparse").await;
+    assert!(in_script.contains("`command_memory_bytes`"), "{in_script}");
     assert_eq!(client.run("GET n:7").await.unwrap().bytes(), Some(&value(7)[..]));
 }
 
