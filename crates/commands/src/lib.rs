@@ -51,7 +51,7 @@ pub use args::Args;
 pub use error::{CommandError, Null};
 pub use id::Id;
 pub use lookup::{by_id, lookup, named, resolve};
-pub use spec::{Cx, GroupCommand, Handler, Kind, Merge, Reach, ReadFn, ScriptCommand, Spec, WriteFn};
+pub use spec::{Cx, GroupCommand, Handler, Kind, Merge, Reach, ReadFn, ScriptCommand, Spec, Spool, WriteFn};
 
 pub use datatypes::{
     Random,

@@ -5,7 +5,7 @@ use std::ops::{ControlFlow, Range};
 use datatypes::{Kv, StoreError, Text};
 use resp::{Aggregate, Bulks, Protocol, Reply, Spooled, encode};
 
-use crate::{Cx, spec::Spool};
+use crate::{Cx, Spool};
 
 /// The bytes that are collected before they go to the spool.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -59,6 +59,14 @@ impl Items {
         match Body::of(cx) {
             Some(body) => Self::Spooled { body, count: 0, protocol: cx.protocol },
             None => Self::Strings(Bulks::default()),
+        }
+    }
+
+    /// Returns an array whose elements are no strings.
+    pub fn of_replies(cx: &Cx) -> Self {
+        match Self::new(cx) {
+            Self::Strings(_) => Self::Replies(Vec::new()),
+            spooled => spooled,
         }
     }
 

@@ -216,7 +216,7 @@ impl<'a> Windows<'a> {
     }
 
     fn show(mut self, kv: &mut dyn Kv, cx: &Cx) -> Result<Items, StoreError> {
-        let mut shown = Items::new(cx);
+        let mut shown = Items::of_replies(cx);
         while let Some(entries) = self.next(kv)? {
             entries.into_iter().for_each(|entry| shown.push(show_entry(entry)));
         }

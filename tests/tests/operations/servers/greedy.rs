@@ -181,7 +181,6 @@ async fn a_command_past_the_budget_is_refused_with_the_name_of_the_limit() {
         "SADD k <x>1000; EVAL return~redis.call('srandmember','k',-900000) 0",
         "EVAL local~x=('x'):rep(1e6)~redis.call('rpush','k'<,x>200) 0",
         "EVAL local~x=('x'):rep(1e5)~for~n=1,9000~do~redis.call('set',n,x)~end 0",
-        
     ];
     for case in cases {
         let (reply, _) = server.send(&case.split("; ").collect::<Vec<_>>()).await;

@@ -71,7 +71,7 @@ fn deliver_new(
     cx: &Cx,
 ) -> Result<Option<Reply>, CommandError> {
     let now = cx.now_ms.cast_signed();
-    let mut shown = Items::new(cx);
+    let mut shown = Items::of_replies(cx);
     if let Some(min_idle_ms) = options.claim_ms {
         group.keep_order(kv)?;
         let mut idle = Vec::new();
@@ -141,7 +141,7 @@ fn deliver_again(
 ) -> Result<Reply, CommandError> {
     let range = (after.next().unwrap_or(StreamId::MAX), StreamId::MAX);
     let ids = stream.pending_ids_of(kv, group.group(), consumer, range, options.max_count)?;
-    let mut shown = Items::new(cx);
+    let mut shown = Items::of_replies(cx);
     for id in ids {
         let Some(entry) = stream.get(kv, id)? else {
             shown.push(Reply::Array(vec![show_id(id), Reply::NullArray]));
