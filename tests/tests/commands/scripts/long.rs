@@ -71,8 +71,9 @@ async fn a_script_is_stopped_through_any_proxy_and_leaves_nothing() {
     let addresses = cluster.plain_addresses();
     let mut clients = open_all(&cluster).await;
     assert_eq!(call(&mut clients[1], &["SCRIPT", "KILL"]).await, NOT_BUSY);
-    assert_eq!(call(&mut clients[0], &["CONFIG", "SET", "lua-time-limit", "10"]).await, "OK");
-    assert_eq!(call(&mut clients[0], &["CONFIG", "GET", "busy-reply-*"]).await, "[busy-reply-threshold 10]");
+    // A script's first attempt, after which it begins again as a job, must end before this time.
+    assert_eq!(call(&mut clients[0], &["CONFIG", "SET", "lua-time-limit", "900"]).await, "OK");
+    assert_eq!(call(&mut clients[0], &["CONFIG", "GET", "busy-reply-*"]).await, "[busy-reply-threshold 900]");
     let endless = "redis.call('SET', KEYS[1], 1) while true do pcall(function() while true do end end) end";
     let script = begin(addresses[0].clone(), &["EVAL", endless, "2", "k", "held"]);
     refused_in_the_end(&mut clients[0], &["INCR", "held"], BUSY).await;

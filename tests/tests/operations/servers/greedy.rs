@@ -181,6 +181,7 @@ async fn a_command_past_the_budget_is_refused_with_the_name_of_the_limit() {
         "SADD k <x>1000; EVAL return~redis.call('srandmember','k',-900000) 0",
         "EVAL local~x=('x'):rep(1e6)~redis.call('rpush','k'<,x>200) 0",
         "EVAL local~x=('x'):rep(1e5)~for~n=1,9000~do~redis.call('set',n,x)~end 0",
+        &format!("SET k <x>10000000; MULTI; {}; EXEC", ["GET k"; 100].join("; ")),
     ];
     for case in cases {
         let (reply, _) = server.send(&case.split("; ").collect::<Vec<_>>()).await;
@@ -191,12 +192,12 @@ async fn a_command_past_the_budget_is_refused_with_the_name_of_the_limit() {
 }
 
 #[tokio::test]
-async fn the_copies_and_the_reply_of_a_transaction_may_exceed_the_budget() {
+async fn the_copies_of_a_transaction_may_exceed_the_budget() {
     let Some(mut server) = Server::start_patient().await else { return };
-    let copies = Vec::from_iter((0..20).map(|number| format!("COPY k {number}; GET {number}")));
+    let copies = Vec::from_iter((0..20).map(|number| format!("COPY k {number}")));
     let case = format!("SET k <x>10000000; MULTI; {}; EXEC", copies.join("; "));
     let (reply, _) = server.send(&Vec::from_iter(case.split("; "))).await;
-    assert_eq!((reply.error(), reply.items().len()), (None, 40));
+    assert_eq!((reply.error(), reply.items().len()), (None, 20));
     assert_eq!(reply.items().iter().find_map(Value::error), None);
 }
 
