@@ -238,7 +238,12 @@ async fn a_leader_without_its_lease_takes_no_snapshot_unless_a_bug_is_planted() 
         while read(run(0, 0, &[(Id::Scard, 0, &["big"])])).await != Refusal::NotLeader {
             sleep(POLL).await;
         }
-        let is_answered = read(job(2, 0, (Id::Scard, 0, &["big"]))).await == Refusal::None;
+        // A leader without a quorum refuses its jobs from time to time, so the bug may not show at once.
+        let mut is_answered = false;
+        for session in 2..22 {
+            is_answered =
+                is_answered || read(job(session, 0, (Id::Scard, 0, &["big"]))).await == Refusal::None;
+        }
         assert_eq!(is_answered, planted.has(Bug::SnapshotWithoutLease));
     }
 }
