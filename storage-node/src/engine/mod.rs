@@ -107,8 +107,8 @@ pub struct Engine {
     /// The limit of the memtables of all databases together.
     memtables: Option<WriteBufferManager>,
     compression: DBCompressionType,
-    /// The database that was last opened for writing in each group's directory.
-    opened: Arc<parking_lot::Mutex<std::collections::HashMap<PathBuf, std::sync::Weak<DB>>>>,
+    /// The [`GroupDb::life`] of the database that was last opened for writing in each group's directory.
+    opened: Arc<parking_lot::Mutex<std::collections::HashMap<PathBuf, std::sync::Weak<()>>>>,
     /// The time for which RocksDB has held back the writes of all groups.
     write_delay_ns: Arc<AtomicU64>,
 }
@@ -211,7 +211,7 @@ impl Engine {
 
     /// Returns true while a handle to the group's database exists, which may still write to its directory.
     pub fn is_open(&self, group: GroupId) -> bool {
-        self.opened.lock().get(&self.group_dir(group)).is_some_and(|db| db.strong_count() > 0)
+        self.opened.lock().get(&self.group_dir(group)).is_some_and(|life| life.strong_count() > 0)
     }
 
     /// Durably renames the directory of a damaged replica, in place of an earlier one. Returns its new path.
@@ -314,8 +314,9 @@ impl Engine {
         let options = self.options(fit).map_err(io::Error::other)?;
         damage::check_manifest(&path)?;
         let db = Arc::new(DB::open(&options, &path).map_err(io::Error::other)?);
-        self.opened.lock().insert(dir.to_owned(), Arc::downgrade(&db));
-        Ok(self.handle(db, fit, dir.to_owned(), generation))
+        let handle = self.handle(db, fit, dir.to_owned(), generation);
+        self.opened.lock().insert(dir.to_owned(), Arc::downgrade(&handle.life));
+        Ok(handle)
     }
 
     fn handle(&self, db: Arc<DB>, fit: Fit, dir: PathBuf, generation: u64) -> GroupDb {
@@ -335,6 +336,7 @@ impl Engine {
             write_delay_ns,
             dir,
             generation,
+            life: Arc::default(),
         }
     }
 }
@@ -363,6 +365,8 @@ pub struct GroupDb {
     write_delay_ns: Arc<AtomicU64>,
     dir: PathBuf,
     generation: u64,
+    /// The count of the handles. As the last field, it ends only after the database has been closed.
+    life: Arc<()>,
 }
 
 impl GroupDb {

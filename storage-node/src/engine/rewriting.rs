@@ -52,7 +52,7 @@ impl GroupDb {
         };
         // A directory that has only one generation goes on with that, whichever `CURRENT` names.
         renew().inspect_err(|_| {
-            engine.opened.lock().insert(self.dir.clone(), std::sync::Arc::downgrade(&self.db));
+            engine.opened.lock().insert(self.dir.clone(), std::sync::Arc::downgrade(&self.life));
             let _ = fs::remove_dir_all(&path).and_then(|()| set_current(&self.dir, self.generation));
         })
     }

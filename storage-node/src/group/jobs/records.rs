@@ -38,6 +38,12 @@ pub enum Kind {
     CommittedReply,
 }
 
+/// The kinds of a slice's changes.
+const DELETE: u8 = 0;
+const PUT: u8 = 1;
+const DELETE_RANGE: u8 = 2;
+const PUT_NEW: u8 = 3;
+
 const ID_END: usize = 2 + size_of::<u64>();
 
 fn key_with(job: u64, kind: u8, rest: &[u8]) -> Bytes {
@@ -68,15 +74,15 @@ pub struct Slice {
 impl Slice {
     /// Adds a put, or without a value a deletion.
     pub fn set(&mut self, key: &[u8], value: Option<&[u8]>) {
-        self.push(key, u8::from(value.is_some()), value);
+        self.push(key, if value.is_some() { PUT } else { DELETE }, value);
     }
 
     pub fn put_new(&mut self, key: &[u8], value: &[u8]) {
-        self.push(key, 3, Some(value));
+        self.push(key, PUT_NEW, Some(value));
     }
 
     pub fn delete_range(&mut self, from: &[u8], to: &[u8]) {
-        self.push(from, 2, Some(to));
+        self.push(from, DELETE_RANGE, Some(to));
     }
 
     fn push(&mut self, key: &[u8], kind: u8, rest: Option<&[u8]>) {
@@ -113,15 +119,17 @@ pub fn apply<Store: KvMut>(
     while !rest.is_empty() {
         let stored = take(rest)?;
         match rest.split_off_first() {
-            Some(0) => moving::write(kv, stored, None, false)?,
-            Some(&kind @ (1 | 3)) => {
+            Some(&DELETE) => moving::write(kv, stored, None, false)?,
+            Some(&kind @ (PUT | PUT_NEW)) => {
                 if key::parse_head(&stored).is_some() {
                     on_head(kv, &stored);
                 }
-                moving::write(kv, stored, Some(take(rest)?), kind == 3)?;
+                moving::write(kv, stored, Some(take(rest)?), kind == PUT_NEW)?;
             }
             // A deleted range stays in memory until the next flush, and must not keep the slice there.
-            Some(2) => kv.delete_range(Bytes::copy_from_slice(&stored), Bytes::copy_from_slice(&take(rest)?)),
+            Some(&DELETE_RANGE) => {
+                kv.delete_range(Bytes::copy_from_slice(&stored), Bytes::copy_from_slice(&take(rest)?))
+            }
             _ => return Err(corrupt()),
         }
     }

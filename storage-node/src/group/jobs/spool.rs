@@ -1,6 +1,6 @@
 //! The long replies of jobs. Each lies in a *spool*, which is a file without a name, until its proxy has fetched it.
 //!
-//! So a job ends and frees its snapshot however slowly its client reads, and a reply is only begun if it is complete. The spools of
+//! A job thus ends and frees its snapshot however slowly its client reads, and a reply is only begun if it is complete. The spools of
 //! a process take at most half of the free disk space. The long reply of a write is in the group's [records](super::records)
 //! instead, because the next leader must have it too.
 

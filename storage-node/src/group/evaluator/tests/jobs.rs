@@ -259,7 +259,7 @@ async fn no_read_sees_a_key_expire_whose_life_a_job_may_extend() {
         (Id::Eval, wire::FLAG_ANY_SLOTS, &[&script, "3", "big", "copy", "lease"]),
     ));
     until(|| leader.job_records() > 0).await;
-    sleep(Duration::from_millis(1600)).await;
+    leader.clock.set_ahead_by(1600);
     let undeclared = "return redis.call('EXISTS', 'lease')";
     let keys = "return #redis.call('KEYS', 'lease')";
     let reads: [Command<'_>; 3] =

@@ -105,15 +105,8 @@ impl Leader {
         replica.stop(false).await.unwrap();
         drop(replica);
         until(|| !config.engine.is_open(group)).await;
-        // The thread of a job may still be closing the database.
-        let begun = std::time::Instant::now();
-        loop {
-            match Replica::start(&config, group, ReplicaId(1)).await {
-                Ok(replica) => return Self { replica, config, clock, dir },
-                Err(error) => assert!(begun.elapsed() < test_kit::TIMEOUT, "{error}"),
-            }
-            sleep(POLL).await;
-        }
+        let replica = Replica::start(&config, group, ReplicaId(1)).await.unwrap();
+        Self { replica, config, clock, dir }
     }
 
     /// Sends a batch on a new stream and returns that stream. A batch with sequence number 0 may only read.
