@@ -59,8 +59,9 @@ daemon::server_options! {
         #[advanced]
         pub election_min_ms: u64 = 400,
         /// Longest election timeout, ms. An election starts when the leader has been silent for this time plus a
-        /// random election timeout, or for this time alone if its connection has closed. Leases depend on it, so
-        /// use the same value on all storage nodes, and change it node by node in steps of at most a quarter.
+        /// random election timeout. If its connection has closed, it starts after this time alone, or after 7/16 of it on a
+        /// local network. Leases depend on it, so use the same value on all storage nodes, and change it node by node in steps
+        /// of at most a quarter.
         #[advanced]
         pub election_max_ms: u64 = ELECTION_MAX_MS,
         /// Size of the caches of records and RocksDB blocks that all groups share, bytes. Unset: a fifth of the memory budget.
@@ -97,7 +98,7 @@ daemon::server_options! {
         #[advanced]
         pub command_memory_bytes: usize = 0,
         /// Reads and writes of records after which a command runs as a job on another thread, if 2 ms have not
-        /// passed before. A KiB counts as one more. A job writes 64 times as many bytes in each log entry.
+        /// passed before. Each KiB counts as one more if it is read, and as two if it is written. A job writes 64 times as many bytes in each log entry.
         #[advanced]
         pub short_work: u64 = 8192,
         /// Free disk space below which writes are refused, bytes. Data that is not flushed yet counts as used
@@ -150,7 +151,12 @@ impl Options {
     /// Returns the length of a leader's read lease, counted from sending a request that a quorum has
     /// acknowledged. Followers elect no other leader for `election_max_ms`; the difference covers clock drift.
     pub(crate) fn lease(&self) -> Duration {
-        Duration::from_millis(self.election_max_ms() * 2 / 3)
+        raft_rocks::lease_within(Duration::from_millis(self.election_max_ms()))
+    }
+
+    /// Returns the time for which followers elect no other leader while the lease is short.
+    pub(crate) fn short_promise(&self) -> Duration {
+        Duration::from_millis(self.election_max_ms() * 7 / 16)
     }
 
     pub(crate) fn timings(&self) -> RaftTimings {

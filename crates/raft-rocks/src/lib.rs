@@ -24,7 +24,8 @@ pub use log::{
 };
 pub use network::{
     CLOCK_SKEW_MAX_MS, Dial, ENTRY_BYTES_MAX, GroupNetwork, HeartbeatWatchdog, NodeHealth, PeerNetwork,
-    PeerService, Peers, RaftHandle, Registry, WatchedThreads, raft_handle, run_heartbeat_timer,
+    PeerService, Peers, RaftHandle, Registry, ShortLease, WatchedThreads, lease_within, raft_handle,
+    run_heartbeat_timer,
 };
 pub use only_voter::make_only_voter;
 pub use openraft::{ChangeMembers, Precondition, RaftSnapshotBuilder, errors, storage::RaftStateMachine};

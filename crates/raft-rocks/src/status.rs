@@ -111,6 +111,13 @@ pub(crate) fn awaits_quorum<SM: RaftStateMachine<TypeConfig>>(raft: &Raft<SM>, a
         && !votes_alone(&raft.metrics().borrow_watched())
 }
 
+/// Returns the age of the last request that this leader's quorum has acknowledged, or `None` unless it leads other voters.
+pub(crate) fn quorum_silence<SM: RaftStateMachine<TypeConfig>>(raft: &Raft<SM>) -> Option<Duration> {
+    let acknowledged = raft.as_leader().ok()?.last_quorum_acked();
+    let silence = acknowledged.map_or(Duration::MAX, |at| TypeConfig::now() - at);
+    (!votes_alone(&raft.metrics().borrow_watched())).then_some(silence)
+}
+
 /// Returns the time for which followers vote for nobody else after they have heard their leader.
 pub(crate) fn lease<SM: RaftStateMachine<TypeConfig>>(raft: &Raft<SM>) -> Duration {
     Duration::from_millis(raft.config().election_timeout_max)

@@ -19,7 +19,7 @@ use topology::GroupId;
 use crate::{
     common::{
         MemoryMachine,
-        cluster::{dial, timings},
+        cluster::{dial, timings, until},
         entry, id,
     },
     executor::{Watch, open},
@@ -157,9 +157,8 @@ async fn the_closed_connection_of_a_watchdog_starts_no_election() {
     }
     // A new address closes the connection with both its streams, and the groups are told in their order.
     peers.set_addresses([(9, serve(Registry::default()).await.addr)].into());
-    let [first, second] = [1, 2].map(|id| registry.leader_disconnected(GroupId(id)).expect("hosted"));
-    tokio::time::timeout(TIMEOUT, second.notified()).await.expect("the leader's stream has ended");
-    assert!(futures::FutureExt::now_or_never(first.notified()).is_none());
+    until("the end of the leader's stream", || registry.has_lost_leader(GroupId(2)).then_some(())).await;
+    assert!(!registry.has_lost_leader(GroupId(1)));
 }
 
 /// Answers the peers of the replicas in `registry`, as store 9.

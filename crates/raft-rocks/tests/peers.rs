@@ -193,16 +193,13 @@ async fn a_leader_learns_that_it_is_unreachable_and_if_the_others_can_do_without
     until("the loss of a follower", || is_needed().then_some(())).await;
 }
 
-/// Tests the early election by itself: openraft's own elections are off.
-#[tokio::test]
-async fn a_closed_connection_starts_an_election_once_the_lease_has_ended() {
-    let mut cluster = Cluster::start(3).await;
-    cluster.write("first").await;
-    cluster.converge(1).await;
+/// Kills the leader, and returns the time from its last write until another leads. openraft's own elections are off.
+async fn early_failover(cluster: &mut Cluster) -> Duration {
     let old = cluster.leader().await;
     for node in cluster.nodes.iter().filter(|node| node.id != old) {
         node.raft().runtime_config().elect(false);
-        node.spawn(elect_early(node.raft().clone(), node.registry().clone(), GroupId(GROUP)));
+        let (registry, peers) = (node.registry().clone(), node.peers().clone());
+        node.spawn(elect_early(node.raft().clone(), registry, peers, GroupId(GROUP)));
     }
     // The last node has the earliest time.
     let written = cluster.nodes[2].spawn(async { tokio::time::Instant::now() }).await.expect("it runs");
@@ -210,7 +207,37 @@ async fn a_closed_connection_starts_an_election_once_the_lease_has_ended() {
     cluster.converge(2).await;
     cluster.node(old).kill();
     cluster.leader_other_than(old).await;
-    assert!(written.elapsed() >= timings().election_max, "the old leader could still hold its lease");
+    let elapsed = written.elapsed();
     cluster.write("third").await;
     cluster.converge(3).await;
+    elapsed
+}
+
+#[tokio::test]
+async fn a_closed_connection_starts_an_election_once_the_lease_has_ended() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.write("first").await;
+    cluster.converge(1).await;
+    let elapsed = early_failover(&mut cluster).await;
+    assert!(elapsed >= timings().election_max, "the old leader could still hold its lease");
+}
+
+#[tokio::test]
+async fn a_leader_with_a_short_lease_is_replaced_once_its_shorter_promise_has_ended() {
+    let (promise, longest) = (timings().election_min / 2, timings().election_max);
+    // A leader on a busy machine may go back to the long lease at any time.
+    for _ in 0..50 {
+        let mut cluster = Cluster::start(3).await;
+        cluster.nodes.iter().for_each(|node| node.health().short_lease().allow(promise));
+        cluster.write("first").await;
+        cluster.converge(1).await;
+        // The first promises are long ones, and must end.
+        tokio::time::sleep(2 * longest).await;
+        let elapsed = early_failover(&mut cluster).await;
+        assert!(elapsed >= promise, "the old leader could still hold its lease");
+        if elapsed < longest {
+            return;
+        }
+    }
+    panic!("every leader has had the long lease");
 }

@@ -534,8 +534,17 @@ pub fn leader_hint(shared: &Shared, raft: &Raft<StateMachine>) -> u64 {
 /// Returns true if this replica, elected as `leader`, holds a lease, so that no other replica can be leader
 /// now.
 pub fn holds_lease(shared: &Shared, raft: &Raft<StateMachine>, leader: &CommittedLeaderId) -> bool {
-    let lease = shared.settings.lease * if shared.settings.planted.has(Bug::OldLeases) { 20 } else { 1 };
+    let lease = match shared.settings.planted.has(Bug::OldLeases) {
+        true => 20 * shared.settings.lease,
+        false => shared.node.health.short_lease().limit(shared.settings.lease),
+    };
     !shared.status.has_handed_over(leader.term) && raft_rocks::holds_lease(raft, leader, lease)
+}
+
+/// Returns true if this replica, elected as `leader`, has heard its quorum within the long lease. That allows no read.
+pub fn hears_quorum(shared: &Shared, raft: &Raft<StateMachine>, leader: &CommittedLeaderId) -> bool {
+    !shared.status.has_handed_over(leader.term)
+        && raft_rocks::holds_lease(raft, leader, shared.settings.lease)
 }
 
 fn meta_of(applied: &Applied) -> SnapshotMeta {

@@ -183,6 +183,7 @@ fn spawn_background_tasks(
     end: &CancellationToken,
 ) -> anyhow::Result<Option<HeartbeatWatchdog>> {
     let heartbeat = config.options.timings().heartbeat;
+    config.registry.health().short_lease().allow(config.options.short_promise());
     let timer = raft_rocks::run_heartbeat_timer(config.registry.clone(), heartbeat);
     tokio::spawn(end.clone().run_until_cancelled_owned(timer));
     let watching = watch_leadership(config.events.clone(), replicas.clone());

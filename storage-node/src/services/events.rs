@@ -227,7 +227,7 @@ pub async fn watch_leadership(hub: Arc<Hub>, replicas: Replicas) {
             if groups.is_empty() && !has_waiting {
                 break;
             }
-            let leads = |group: &GroupId| replicas.get(*group).is_some_and(|replica| replica.leads_alone());
+            let leads = |group: &GroupId| replicas.get(*group).is_some_and(|replica| replica.hears_quorum());
             let without_lease: Vec<GroupId> = groups.into_iter().filter(|group| !leads(group)).collect();
             // Close a group only after two failed checks in a row, because a lease may lapse briefly on a
             // busy machine.

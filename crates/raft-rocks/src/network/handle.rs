@@ -41,6 +41,10 @@ pub trait RaftHandle: Send + Sync + 'static {
     fn leads(&self) -> bool;
     /// Returns true if this replica leads, and has waited for its quorum for longer than `age` without having lost it.
     fn awaits_quorum(&self, age: Duration) -> bool;
+    /// Returns the age of the last request that this leader's quorum has acknowledged, or `None` unless it leads other voters.
+    fn quorum_silence(&self) -> Option<Duration>;
+    /// Returns the time for which openraft votes for nobody else after it has heard its leader.
+    fn longest_promise(&self) -> Duration;
     /// Returns the longest pause of this leader's heartbeats, if its lease has lapsed less than `recent` ago.
     fn heartbeat_pause(&self, recent: Duration) -> Option<Duration>;
     /// Returns the vote and followers of this replica, or `None` if it does not lead. May be called from any
@@ -94,6 +98,14 @@ impl<SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>> RaftHandle f
 
     fn awaits_quorum(&self, age: Duration) -> bool {
         crate::status::awaits_quorum(&self.raft, age)
+    }
+
+    fn quorum_silence(&self) -> Option<Duration> {
+        crate::status::quorum_silence(&self.raft)
+    }
+
+    fn longest_promise(&self) -> Duration {
+        crate::status::lease(&self.raft)
     }
 
     fn heartbeat_pause(&self, recent: Duration) -> Option<Duration> {

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use super::{handle::RaftHandle, registry::Registry};
+use super::{handle::RaftHandle, registry::Registry, short_lease::Chooser};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of ticks for which a node counts as busy after a tick has come late.
@@ -19,6 +19,7 @@ pub async fn run_heartbeat_timer(registry: Registry, heartbeat: Duration) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut distant = Vec::new();
     let mut busy_ticks: u32 = 0;
+    let mut chooser = Chooser::default();
     loop {
         let due = tokio::select! {
             biased;
@@ -33,6 +34,9 @@ pub async fn run_heartbeat_timer(registry: Registry, heartbeat: Duration) {
         distant = leaders.iter().filter(|raft| raft.awaits_quorum(late)).cloned().collect();
         // The timeout keeps one stuck replica from delaying the next heartbeats of the others.
         let _ = timeout(heartbeat, join_all(leaders.iter().map(|raft| raft.heartbeat(busy_ticks > 0)))).await;
+        // Distant leaders keep the long lease, and this timer for their renewals.
+        let near = if distant.is_empty() { leaders } else { Vec::new() };
+        chooser.choose(registry.health().short_lease(), near, (due, heartbeat)).await;
     }
 }
 

@@ -37,8 +37,10 @@ mod node_health;
 mod outbox;
 mod peer;
 mod pieces;
+mod promise;
 mod registry;
 mod server;
+mod short_lease;
 mod snapshot;
 mod spool;
 mod vote_gate;
@@ -52,6 +54,7 @@ pub use node_health::NodeHealth;
 pub use peer::{GroupNetwork, PeerNetwork};
 pub use registry::Registry;
 pub use server::PeerService;
+pub use short_lease::{ShortLease, lease_within};
 
 /// The maximum size of an entry's payload, in bytes. A larger entry could not be sent to followers and would
 /// block all later entries of its group.

@@ -7,7 +7,10 @@ use parking_lot::Mutex;
 use proto::v1::{EntryRoom, RaftFrame, RaftItem};
 use tokio::time::Instant;
 
-use super::clocks::{ClockReport, Clocks};
+use super::{
+    clocks::{ClockReport, Clocks},
+    short_lease::ShortLease,
+};
 
 /// The exclusive upper bound of plausible clock values, in milliseconds since the Unix epoch (after the year
 /// 10000).
@@ -32,6 +35,7 @@ struct Inner {
     begin: Instant,
     /// The lock is shared with the watchdog's thread and with direct reads.
     known: Mutex<Known>,
+    short_lease: ShortLease,
 }
 
 /// The health data. Maps are keyed by store id, and times are in milliseconds on this node's monotonic clock.
@@ -69,7 +73,17 @@ impl NodeHealth {
     /// Creates the health data of a node. `clock` returns its wall clock in milliseconds since the Unix
     /// epoch.
     pub fn new(clock: Arc<dyn Fn() -> u64 + Send + Sync>) -> Self {
-        Self(Arc::new(Inner { clock, begin: Instant::now(), known: Mutex::default() }))
+        Self(Arc::new(Inner {
+            clock,
+            begin: Instant::now(),
+            known: Mutex::default(),
+            short_lease: ShortLease::default(),
+        }))
+    }
+
+    /// Returns the choice of this node's lease, which every frame carries.
+    pub fn short_lease(&self) -> &ShortLease {
+        &self.0.short_lease
     }
 
     /// Sets whether this node reports its disk as full to its peers.
@@ -210,6 +224,7 @@ impl NodeHealth {
             room: if is_recent(known.refused_at) { Some(EntryRoom::default()) } else { known.room },
             unreachable: fresh.map(|(store, _)| *store).collect(),
             joins_pieces: true,
+            promise_ms: self.0.short_lease.promise_ms(),
         }
     }
 

@@ -11,12 +11,12 @@ use std::{
 
 use parking_lot::RwLock;
 use proto::{OwnCluster, v1::EntryRoom};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use topology::GroupId;
 
 use super::{
     codec::Append, contradiction, handle::RaftHandle, heartbeat_watchdog::WatchedThreads,
-    node_health::NodeHealth, vote_gate::VoteGate,
+    node_health::NodeHealth, promise::Promise, vote_gate::VoteGate,
 };
 use crate::{
     NodeId,
@@ -29,8 +29,7 @@ pub(super) struct LocalReplica {
     pub group: GroupId,
     pub replica: NodeId,
     pub raft: Arc<dyn RaftHandle>,
-    /// Signals that a connection has closed on which a leader sent requests to the replica.
-    pub leader_disconnected: Arc<Notify>,
+    pub promise: Arc<Promise>,
     /// Withholds the votes of a restarted replica whose data may be outdated. `None` for a new replica.
     pub vote_gate: Option<Arc<VoteGate>>,
 }
@@ -161,7 +160,8 @@ impl Registry {
     /// A replica that has not run before may always vote.
     pub fn insert(&self, group: GroupId, replica: NodeId, raft: Arc<dyn RaftHandle>, ran_before: bool) {
         let vote_gate = ran_before.then(|| Arc::new(VoteGate::new(self.inner.trusted.subscribe())));
-        let hosted = LocalReplica { group, replica, raft, leader_disconnected: Arc::default(), vote_gate };
+        let promise = Arc::new(Promise::new(raft.longest_promise()));
+        let hosted = LocalReplica { group, replica, raft, promise, vote_gate };
         self.inner.groups.write().insert(group, hosted);
     }
 
@@ -175,8 +175,14 @@ impl Registry {
     }
 
     /// Removes a replica if the sender of this request lacks one of its committed entries. It then gets no message that
-    /// could change its files. Returns true if the replica is here, and may get the request.
-    pub(super) fn admit_append(&self, group: GroupId, replica: NodeId, request: &Append) -> bool {
+    /// could change its files. Returns true if the replica is here, and may get the request, whose frame has `promise_ms`.
+    pub(super) fn admit_append(
+        &self,
+        group: GroupId,
+        replica: NodeId,
+        request: &Append,
+        promise_ms: u32,
+    ) -> bool {
         let Some(hosted) = self.get(group, replica) else { return false };
         // After a power cut, the state can be ahead of what the log knows to be committed.
         let applied = hosted.raft.applied();
@@ -187,7 +193,7 @@ impl Registry {
             self.inner.contradicted.write().insert(group);
             return false;
         }
-        true
+        hosted.promise.renew(request.vote, promise_ms)
     }
 
     /// Returns true once for a replica that was removed because its leader lacks committed entries.
@@ -204,9 +210,13 @@ impl Registry {
         self.inner.groups.read().get(&group).cloned()
     }
 
-    /// Returns the signal that the connection of the leader of `group` has closed.
-    pub fn leader_disconnected(&self, group: GroupId) -> Option<Arc<Notify>> {
-        self.hosted(group).map(|hosted| hosted.leader_disconnected)
+    /// Returns true if the connection of the leader of `group` has closed since its last request.
+    pub fn has_lost_leader(&self, group: GroupId) -> bool {
+        self.promise(group).is_some_and(|promise| promise.to_lost_leader().is_some())
+    }
+
+    pub(crate) fn promise(&self, group: GroupId) -> Option<Arc<Promise>> {
+        self.hosted(group).map(|hosted| hosted.promise)
     }
 
     /// Returns all local replicas, ordered by group id.

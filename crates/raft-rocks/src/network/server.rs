@@ -11,6 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
+use openraft::raft::{VoteRequest, VoteResponse};
 use proto::{
     Caller,
     v1::{
@@ -33,7 +34,7 @@ use super::{
 };
 use crate::NodeId;
 use crate::log::{LogProgress, Reservation};
-use crate::types::{EntryPayload, Vote};
+use crate::types::{EntryPayload, TypeConfig, Vote};
 
 /// The capacity of the queue of requests on one append stream. It is larger than the sender's window.
 const STREAM_QUEUE: usize = 2 * WINDOW;
@@ -131,8 +132,8 @@ impl Connection {
         // A watchdog closes its connection while its leader lives.
         let replicating = self.streams.values().filter(|queue| queue.names_entries);
         let groups: BTreeSet<GroupId> = replicating.map(|queue| queue.group).collect();
-        for signal in groups.into_iter().filter_map(|group| self.registry.leader_disconnected(group)) {
-            signal.notify_one();
+        for promise in groups.into_iter().filter_map(|group| self.registry.promise(group)) {
+            promise.note_disconnection();
         }
     }
 
@@ -143,7 +144,7 @@ impl Connection {
             self.registry.health().record(store, &frame);
         }
         let was_known = self.peer.is_some();
-        items.into_iter().try_for_each(|item| self.item(item))?;
+        items.into_iter().try_for_each(|item| self.item(item, frame.promise_ms))?;
         if let Some(store) = self.peer.filter(|_| !was_known) {
             self.registry.health().record(store, &frame);
         }
@@ -159,10 +160,10 @@ impl Connection {
         }
     }
 
-    fn item(&mut self, item: RaftItem) -> Result<(), Malformed> {
+    fn item(&mut self, item: RaftItem, promise_ms: u32) -> Result<(), Malformed> {
         let Some(item) = self.joiner.join(item)? else { return Ok(()) };
         match RaftKind::try_from(item.kind).map_err(|_| Malformed)? {
-            RaftKind::Append => self.append(item),
+            RaftKind::Append => self.append(item, promise_ms),
             RaftKind::Closed => {
                 self.streams.remove(&item.stream);
                 Ok(())
@@ -176,15 +177,14 @@ impl Connection {
         }
     }
 
-    fn append(&mut self, item: RaftItem) -> Result<(), Malformed> {
+    fn append(&mut self, item: RaftItem, promise_ms: u32) -> Result<(), Malformed> {
         let request = codec::get_append(item.payload.clone())?;
         self.identify_peer(&item, &request.vote);
-        if !self.registry.admit_append(GroupId(item.group), item.to_replica, &request) {
-            self.streams.remove(&item.stream);
-        }
+        let is_admitted =
+            self.registry.admit_append(GroupId(item.group), item.to_replica, &request, promise_ms);
         let room = self.bytes_to_log(&item, &request).map(|bytes| self.reserve(bytes));
         let is_full = matches!(room, Some(None));
-        if is_full || (!self.streams.contains_key(&item.stream) && !self.open(&item)) {
+        if !is_admitted || is_full || (!self.streams.contains_key(&item.stream) && !self.open(&item)) {
             self.streams.remove(&item.stream);
             self.refuse(&item);
             return Ok(());
@@ -270,10 +270,10 @@ impl Connection {
         };
         self.answer(item, reply_kind, hosted, |hosted| async move {
             let response = match kind {
-                RaftKind::PreVote => hosted.raft.pre_vote(request).await,
-                _ => hosted.raft.vote(request).await,
+                RaftKind::PreVote => pre_vote(&hosted, request).await,
+                _ => vote(hosted, request).await,
             };
-            response.ok().map(|response| codec::put_vote_response(&response))
+            response.map(|response| codec::put_vote_response(&response))
         });
         Ok(())
     }
@@ -317,6 +317,35 @@ impl Connection {
             None => reply(item, RaftKind::Closed, Bytes::from_static(NOT_HOSTED)),
         });
     }
+}
+
+/// Answers a candidate. openraft passes over the promise to a leader that has handed over, which serves for one that has ended.
+async fn vote(
+    hosted: LocalReplica,
+    mut request: VoteRequest<TypeConfig>,
+) -> Option<VoteResponse<TypeConfig>> {
+    let voting = async move {
+        let _ballot = hosted.promise.ballot.lock().await;
+        let waiver = hosted.promise.waive();
+        request.leadership_transfer_from =
+            request.leadership_transfer_from.or(waiver.as_ref().map(|it| it.leader));
+        hosted.raft.vote(request).await
+    };
+    // The waiver must outlast the request, even if the caller stops waiting.
+    tokio::spawn(voting).await.ok()?.ok()
+}
+
+/// Tells whether [`vote`] would grant a request.
+async fn pre_vote(
+    hosted: &LocalReplica,
+    request: VoteRequest<TypeConfig>,
+) -> Option<VoteResponse<TypeConfig>> {
+    let lost = hosted.promise.waive().map(|waiver| waiver.leader);
+    let mut response = hosted.raft.pre_vote(request.clone()).await.ok()?;
+    response.vote_granted |= lost == Some(response.vote)
+        && request.vote.leader_id.term > response.vote.leader_id.term
+        && request.last_log_id >= response.last_log_id;
+    Some(response)
 }
 
 /// The payload of `Closed` from a node that does not host the replica.

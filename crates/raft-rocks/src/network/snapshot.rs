@@ -224,6 +224,9 @@ pub(super) async fn receive(
         }
         spool.push(chunk.data, registry.spool_directory()).await.map_err(spool_failed)?;
     }
+    if !hosted.promise.renew(vote, 0) {
+        return Err(Status::unavailable("the replica takes part in an election"));
+    }
     let snapshot = Snapshot { meta, snapshot: spool.into_data() };
     Ok(match hosted.raft.install_snapshot(vote, snapshot).await {
         Ok(response) => {

@@ -175,7 +175,8 @@ impl Replica {
             })?;
         config.registry.insert(group, replica.0, raft_handle(raft.clone()), ran_before);
         let elections = raft_rocks::enable_elections(raft.clone(), config.registry.clone(), group);
-        let early = raft_rocks::elect_early(raft.clone(), config.registry.clone(), group);
+        let early =
+            raft_rocks::elect_early(raft.clone(), config.registry.clone(), config.peers.clone(), group);
         let elections = elections.then(|()| early);
         tokio::spawn(stop.clone().run_until_cancelled_owned(elections));
         let evaluator =
@@ -238,17 +239,28 @@ impl Replica {
     /// Returns true if this replica is serving and, as far as clocks can be trusted, no other replica has
     /// become leader.
     pub fn leads_alone(&self) -> bool {
-        let holds_lease = || {
-            let leader = raft_rocks::leads_as(&self.raft);
-            leader.is_some_and(|leader| machine::holds_lease(&self.shared, &self.raft, &leader))
+        self.serves_by(machine::holds_lease)
+    }
+
+    /// Returns true if this replica is serving and has heard its quorum of late, although a short lease may have lapsed.
+    pub fn hears_quorum(&self) -> bool {
+        self.serves_by(machine::hears_quorum)
+    }
+
+    fn serves_by(
+        &self,
+        check: fn(&Shared, &Raft<StateMachine>, &raft_rocks::CommittedLeaderId) -> bool,
+    ) -> bool {
+        let passes = || {
+            raft_rocks::leads_as(&self.raft).is_some_and(|leader| check(&self.shared, &self.raft, &leader))
         };
-        self.is_serving() && (self.shared.settings.reads == Reads::Quorum || holds_lease())
+        self.is_serving() && (self.shared.settings.reads == Reads::Quorum || passes())
     }
 
     /// Returns true if the group can count on this replica: it leads, or it follows a leader closely and may vote.
     pub async fn is_up_to_date(&self) -> bool {
         if self.is_serving() {
-            return self.leads_alone();
+            return self.hears_quorum();
         }
         let metrics = raft_rocks::metrics(&self.raft);
         let members = metrics.membership_config.membership();
