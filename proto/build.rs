@@ -34,6 +34,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".miraft.v1.Batch.leg")
         .boxed(".miraft.v1.Batch.demands")
         .boxed(".miraft.v1.Batch.job_request")
+        .boxed(".miraft.v1.Batch.instant")
+        .boxed(".miraft.v1.BatchReply.barrier")
         .btree_map(".miraft.v1.GroupWaits")
         .btree_map(".miraft.v1.Figures");
     // These messages are plain figures, and appear as they are in the JSON of the console.

@@ -2,13 +2,13 @@
 //! submits commands; the backend (routing, batching, retries) delivers their replies. Both halves run on the
 //! same worker thread, so this interface is synchronous and uses `Rc`.
 
-use commands::wire::Flags;
 use std::{future::Future, pin::Pin, rc::Rc, sync::Arc};
 
 use bytes::Bytes;
-use futures::stream::LocalBoxStream;
+use commands::wire::{self, Flags};
+use futures::{future::LocalBoxFuture, stream::LocalBoxStream};
 use proto::v1::{Aside, BatchTimes, Changed, DeniedCall, RunningScript};
-
+use resp::Reply;
 use tokio::time::Instant;
 use topology::{AcrossGroups, GroupId, Namespaces, Slot, SlotSet};
 
@@ -50,6 +50,37 @@ pub struct Outgoing<'a> {
     pub slots: Option<&'a SlotSet>,
     /// The client's own promise across groups; `None` if that of the cluster applies.
     pub promise: Option<AcrossGroups>,
+}
+
+impl Outgoing<'_> {
+    /// Appends the command in `commands::wire` encoding.
+    #[inline]
+    pub fn put(&self, out: &mut Vec<u8>) {
+        let Self { id, flags, db, args, writer, .. } = *self;
+        let Some(slots) = self.slots.map(SlotSet::to_bytes) else {
+            return wire::put_command_with_writer(writer, out, id, flags, db, args);
+        };
+        wire::put_command_with_writer(
+            writer,
+            out,
+            id,
+            flags | wire::FLAG_SLOTS,
+            db,
+            &[args, &[&slots[..]]].concat(),
+        );
+    }
+}
+
+/// A read that sees its slots at one instant, whichever groups serve them (docs/internals/instants.md).
+pub struct InstantRead<'a> {
+    pub client: ClientId,
+    /// The client's connection, of which the read only asks whether it [has gone](ReplyTarget::is_gone).
+    pub reader: &'a dyn ReplyTarget,
+    pub slots: &'a SlotSet,
+    /// Returns the encoded command for a group that serves this part of the slots.
+    pub command: &'a dyn Fn(&SlotSet) -> Vec<u8>,
+    /// Executes the read in each group by itself, which waits for leaders and keys like any command, and has the same errors.
+    pub wait: &'a dyn Fn() -> LocalBoxFuture<'a, Result<(), Reply>>,
 }
 
 /// The destination of one command's reply.
@@ -203,6 +234,14 @@ pub trait Submit {
     /// is one command in `commands::wire` encoding.
     fn send_urgent(&self, _group: GroupId, _command: Bytes) -> ReplyFuture {
         Box::pin(async { Err(RouteError::Timeout) })
+    }
+
+    /// Returns the RESP replies of the groups that serve the read's slots. The client's earlier commands must have theirs.
+    fn read_at_instant<'a>(
+        &'a self,
+        _read: InstantRead<'a>,
+    ) -> LocalBoxFuture<'a, Result<Vec<Bytes>, Reply>> {
+        Box::pin(async { Err(RouteError::Timeout.into()) })
     }
 
     /// Returns true if the backend has queued so much that the proxy should pause reading from a client. The

@@ -92,6 +92,10 @@ pub enum Bug {
     ForgottenStaging,
     /// Starts a read job without checking that the replica still leads.
     SnapshotWithoutLease,
+    /// Lets a read at one instant miss the changes that other groups have made to lent keys.
+    InstantWithoutReturns,
+    /// Lets writes pass a barrier.
+    OpenBarrier,
 }
 
 /// The bug that a node runs with. By default there is none.

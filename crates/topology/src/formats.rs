@@ -74,6 +74,8 @@ pub enum Feature {
     CreatedIn,
     /// A long command cuts its batch and runs as a job, whose records the next leader finishes or deletes.
     Jobs,
+    /// A leader raises barriers, with which a read sees all groups at one instant.
+    Instants,
     /// A large hash or set may have many elements in one part.
     Packs,
 }
@@ -98,6 +100,7 @@ impl Feature {
             | Self::SkippedKeys
             | Self::CreatedIn
             | Self::Jobs
+            | Self::Instants
             | Self::Packs => 14,
         })
     }

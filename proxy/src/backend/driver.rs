@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use commands::wire::LongReply;
+use commands::wire::{self, LongReply};
 use daemon::env::Env;
 use proto::v1::{Batch, BatchReply, Changed, DataReply, DataRequest, LeaderHint};
 use tokio::{
@@ -29,7 +29,7 @@ use super::{
     vital::spawn_vital,
 };
 use crate::{
-    backend_api::{Delay, RunCounts, Sink, deliver},
+    backend_api::{ClientId, Delay, RunCounts, Sink, deliver},
     routing::{Topologies, Topology},
     transport::Contact,
 };
@@ -77,6 +77,9 @@ pub(super) struct Driver {
     pub replies_arrived_at: Cell<Option<Instant>>,
     /// Notified when congestion may have ended.
     pub uncongested: Notify,
+    /// The time for which this worker's barriers may let writes wait, and true if the last attempt has missed a leader.
+    pub barrier_limit: Cell<Duration>,
+    pub misses_leader: Cell<bool>,
     hooks: Hooks,
     nodes: RefCell<HashMap<StoreId, Rc<Node>>>,
     /// An empty `Effects` whose buffers are reused, to avoid allocations.
@@ -110,6 +113,8 @@ impl Driver {
             one_shots: RefCell::default(),
             replies_arrived_at: Cell::default(),
             uncongested: Notify::new(),
+            barrier_limit: Cell::default(),
+            misses_leader: Cell::default(),
             hooks,
             nodes: RefCell::default(),
             spare_effects: RefCell::default(),
@@ -185,6 +190,7 @@ impl Driver {
             reply.memory_use.iter().for_each(|used| self.hooks.allowances.record(*used, now));
             reply.lenders_use.iter().for_each(|used| self.hooks.allowances.record_of_lender(*used, now));
         }
+        message.replies.iter().for_each(|reply| self.track_one_shot(reply));
         {
             let mut router = self.router.borrow_mut();
             let mut one_shots = self.one_shots.borrow_mut();
@@ -210,6 +216,25 @@ impl Driver {
         self.replies_arrived_at.set(Some(now));
         self.apply_effects_with(true, message.changes);
         self.replies_arrived_at.set(None);
+    }
+
+    /// Reports the keys that a one-shot batch has read for a tracking client. Their invalidations may be in the same message.
+    fn track_one_shot(&self, reply: &BatchReply) {
+        let client = self.one_shots.borrow().tracking_client(reply.id);
+        match (client.zip(self.hooks.tracking.as_ref()), &reply.reads) {
+            (Some((client, tracking)), Some(reads)) => {
+                wire::reads(reads).for_each(|(_, key)| tracking.key_read(client, key))
+            }
+            (Some((client, tracking)), None) => tracking.read_untracked(client),
+            (None, _) => {}
+        }
+    }
+
+    /// Charges a client's gate with the time that a leader has spent on its one-shot batch.
+    pub fn charge(&self, client: ClientId, reply: &BatchReply) {
+        self.hooks
+            .gates
+            .executed(client, reply.times.map_or(0, |times| u64::from(times.execution_us) * 1000));
     }
 
     /// Handles the end of the stream to `store`. `has_received` is true if the stream had delivered any
@@ -286,7 +311,17 @@ impl Driver {
 
     /// Sends a batch to `store` once, bypassing the router and its retries, and waits for the reply.
     pub async fn send_once(self: &Rc<Self>, store: StoreId, batch: Batch) -> Result<BatchReply, Lost> {
-        let (id, reply) = self.one_shots.borrow_mut().send(store, batch);
+        self.send_for(None, store, batch).await
+    }
+
+    /// Sends a batch like [`Self::send_once`], whose reads are tracked if it is of a `tracking_client`.
+    pub async fn send_for(
+        self: &Rc<Self>,
+        tracking_client: Option<ClientId>,
+        store: StoreId,
+        batch: Batch,
+    ) -> Result<BatchReply, Lost> {
+        let (id, reply) = self.one_shots.borrow_mut().send(store, batch, tracking_client);
         let _guard = OneShotGuard { driver: self, id };
         self.node(store).wake();
         reply.await.unwrap_or(Err(Lost))
@@ -358,13 +393,16 @@ impl Driver {
         }
     }
 
-    fn cancel_unawaited_jobs(self: &Rc<Self>) {
+    fn cancel_unawaited_jobs(&self) {
         let cancellations = self.router.borrow().cancellations();
-        for (store, batch) in cancellations {
-            let (id, _) = self.one_shots.borrow_mut().send(store, batch);
-            self.one_shots.borrow_mut().forget(id);
-            self.node(store).wake();
-        }
+        cancellations.into_iter().for_each(|(store, batch)| self.send_unawaited(store, batch));
+    }
+
+    /// Sends a batch once, and ignores its reply. An earlier batch must have gone to the same store.
+    pub fn send_unawaited(&self, store: StoreId, batch: Batch) {
+        let (id, _) = self.one_shots.borrow_mut().send(store, batch, None);
+        self.one_shots.borrow_mut().forget(id);
+        self.nodes.borrow().get(&store).into_iter().for_each(|node| node.wake());
     }
 
     async fn plan_runs(self: Rc<Self>) {

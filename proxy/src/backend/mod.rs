@@ -5,13 +5,14 @@
 //! connection ─ submit ─► router (pure) ─ collect ─► stream to each storage node
 //!      ▲                    │    ▲                          │
 //!      └── reply, flush ────┘    └──────── reply ───────────┘
-//! blocking and urgent commands, probes ─► one-shot batches ─► the same streams
+//! blocking commands, instants, probes  ─► one-shot batches ─► the same streams
 //! ```
 //!
 //! Each worker thread has its own `Backend`; workers share only [`Topologies`] and [`Contacts`].
 
 mod blocking;
 mod driver;
+mod instants;
 mod long_replies;
 mod node;
 mod one_shot;
@@ -25,6 +26,8 @@ use std::{rc::Rc, sync::Arc};
 
 use bytes::Bytes;
 use daemon::env::Env;
+use futures::future::LocalBoxFuture;
+use resp::Reply;
 use tokio::time::Instant;
 use topology::{AcrossGroups, GroupId, Namespaces, Slot, SlotSet};
 
@@ -36,8 +39,8 @@ use self::{
 };
 use crate::{
     backend_api::{
-        BlockingFuture, CancelFuture, ClientId, Outgoing, ReplyFuture, ScriptEvents, Sink, Submit,
-        TrackingEvents,
+        BlockingFuture, CancelFuture, ClientId, InstantRead, Outgoing, ReplyFuture, ScriptEvents, Sink,
+        Submit, TrackingEvents,
     },
     gates::Gates,
     routing::{Allowances, Announced, Topologies},
@@ -203,6 +206,10 @@ impl Submit for Backend {
 
     fn send_urgent(&self, group: GroupId, command: Bytes) -> ReplyFuture {
         Box::pin(blocking::send_urgent(self.driver.clone(), group, command))
+    }
+
+    fn read_at_instant<'a>(&'a self, read: InstantRead<'a>) -> LocalBoxFuture<'a, Result<Vec<Bytes>, Reply>> {
+        Box::pin(instants::read(&self.driver, read))
     }
 
     fn is_congested(&self, waits: bool) -> bool {

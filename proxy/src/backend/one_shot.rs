@@ -11,6 +11,7 @@ use topology::{GroupId, StoreId};
 
 use super::router::{BatchId, SessionId};
 use crate::{
+    backend_api::ClientId,
     routing::{RouteError, Routes},
     transport::{hinted_leader, replica_after},
 };
@@ -30,6 +31,8 @@ type Attempt = Result<BatchReply, Lost>;
 
 struct Waiter {
     store: StoreId,
+    /// The client whose cache must learn of the keys that the batch reads.
+    tracking_client: Option<ClientId>,
     sender: oneshot::Sender<Attempt>,
 }
 
@@ -47,12 +50,17 @@ pub struct OneShots {
 
 impl OneShots {
     /// Assigns an id to `batch` and queues it for `store`. Returns the id and the receiver of the reply.
-    pub fn send(&mut self, store: StoreId, mut batch: Batch) -> (BatchId, oneshot::Receiver<Attempt>) {
+    pub fn send(
+        &mut self,
+        store: StoreId,
+        mut batch: Batch,
+        tracking_client: Option<ClientId>,
+    ) -> (BatchId, oneshot::Receiver<Attempt>) {
         let (sender, receiver) = oneshot::channel();
         self.last_id += 1;
         let id = ONE_SHOT_BIT | self.last_id;
         batch.id = id;
-        self.waiters.insert(id, Waiter { store, sender });
+        self.waiters.insert(id, Waiter { store, tracking_client, sender });
         self.queued.entry(store).or_default().push(batch);
         (id, receiver)
     }
@@ -69,6 +77,11 @@ impl OneShots {
     /// Removes and returns the batches that are queued for `store`.
     pub fn collect(&mut self, store: StoreId) -> Vec<Batch> {
         self.queued.remove(&store).unwrap_or_default()
+    }
+
+    #[inline]
+    pub fn tracking_client(&self, id: BatchId) -> Option<ClientId> {
+        (id & ONE_SHOT_BIT != 0).then(|| self.waiters.get(&id)?.tracking_client)?
     }
 
     /// Passes a reply to the caller that awaits it. Returns the reply if it is not for a one-shot batch.
@@ -164,8 +177,8 @@ mod tests {
     #[test]
     fn replies_reach_their_waiters() {
         let mut one_shots = OneShots::default();
-        let (_, mut first) = one_shots.send(StoreId(1), Batch::default());
-        let (_, mut second) = one_shots.send(StoreId(2), Batch::default());
+        let (_, mut first) = one_shots.send(StoreId(1), Batch::default(), None);
+        let (_, mut second) = one_shots.send(StoreId(2), Batch::default(), None);
         assert!(one_shots.has_batches_for(StoreId(1)) && !one_shots.has_batches_for(StoreId(3)));
         let sent = one_shots.collect(StoreId(1));
         assert!(!one_shots.has_batches_for(StoreId(1)));

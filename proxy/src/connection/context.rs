@@ -12,6 +12,7 @@ use std::{cell::Cell, rc::Rc};
 
 use commands::{GroupCommand, Id, Kind, Spec, flags::flag, wire};
 use resp::{Protocol, Reply};
+use tokio::sync::oneshot;
 
 use super::{ClientSession, Connection, Continuation, KnownMasters};
 use crate::{
@@ -20,7 +21,7 @@ use crate::{
     clients::{Keyspace, ListenerKind, Subscriber, monitor},
     gates::Pass,
     readings::ClientKey,
-    requests::{internal::Caller, scope::Scope},
+    requests::{instant::InstantReader, internal::Caller, scope::Scope},
     stats::{error_of, hot_keys::Sample, slowlog::Log},
     worker::{Call, Worker},
 };
@@ -202,6 +203,22 @@ impl ClientContext {
         let token = self.reserve_reply(call);
         self.conn.spawn_reply(token, self.session.protocol, work);
         token
+    }
+
+    /// Replies like [`Self::reply_async`], but begins `work` only when the client's earlier commands have their replies.
+    pub fn reply_in_turn(&self, call: Call, work: impl Future<Output = Reply> + 'static) -> u64 {
+        let (begin, turn) = oneshot::channel();
+        let token = self.reply_async(call, async move {
+            _ = turn.await;
+            work.await
+        });
+        self.conn.defer(token, 0, move || _ = begin.send(()));
+        token
+    }
+
+    /// Returns the reader for the client's reads of many keys, if those must see one instant.
+    pub fn instant_reader(&self) -> Option<InstantReader> {
+        InstantReader::of(&self.worker.backend, self.caller(), self.conn.clone())
     }
 
     /// Runs `work` in a background task while the client's later commands wait, then replies with what

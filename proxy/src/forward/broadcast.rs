@@ -11,6 +11,7 @@ use crate::{
     clients::Keyspace,
     connection::ClientContext,
     requests::{
+        args::{borrow_args, copy_args},
         gather::{Positions, empty_reply},
         internal::submit_request,
         scan, search,
@@ -39,6 +40,16 @@ pub fn broadcast(ctx: &mut ClientContext, args: &[&[u8]], call: Call, merge: Mer
     let parts = ctx.scope(call.spec.is_write()).parts(call.spec.id, &*ctx.worker.backend);
     if parts.is_empty() {
         return ctx.reply(&reply_without_groups(ctx, call.spec, merge));
+    }
+    if let Some(reader) = ctx.instant_reader().filter(|_| !call.spec.is_write()) {
+        let (caller, scope, args) = (ctx.caller(), ctx.scope(false), copy_args(args));
+        let seed = ctx.worker.shared.env.entropy.next_u64();
+        ctx.reply_in_turn(call, async move {
+            let read =
+                reader.broadcast((caller, &scope), (call.spec, &borrow_args(&args)), (merge, seed)).await;
+            read.unwrap_or_else(|error| error)
+        });
+        return;
     }
     let further = search::beside_flush(&*ctx.worker.backend, ctx.caller(), (call.spec.id, args), &parts);
     let mut sinks = fan_out(ctx, call, merge, vec![Positions::new(); parts.len() + further.iter().len()]);

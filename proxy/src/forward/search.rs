@@ -17,7 +17,7 @@ use tokio::{
 
 use crate::{
     authorization,
-    backend_api::Target,
+    backend_api::{ReplyTarget, Target},
     clients::ClientInfo,
     connection::ClientContext,
     cursors::Use,
@@ -41,6 +41,7 @@ pub struct SearchClient {
     worker: Rc<Worker>,
     info: Arc<ClientInfo>,
     account: Arc<Account>,
+    connection: Rc<dyn ReplyTarget>,
 }
 
 /// Executes a command on indexes outside a transaction. The client's later commands wait for it.
@@ -58,7 +59,12 @@ pub fn forward_search(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     let client = SearchClient::of(ctx);
     let caller = ctx.caller();
     let args = copy_args(args);
-    ctx.reply_async(call, async move { client.execute(caller, call.spec, &borrow_args(&args)).await });
+    let search = async move { client.execute(caller, call.spec, &borrow_args(&args)).await };
+    if ctx.instant_reader().is_some() {
+        ctx.reply_in_turn(call, search)
+    } else {
+        ctx.reply_async(call, search)
+    };
 }
 
 impl SearchClient {
@@ -67,16 +73,18 @@ impl SearchClient {
             worker: ctx.worker.clone(),
             info: ctx.conn.info.clone(),
             account: ctx.session.access.account().clone(),
+            connection: ctx.conn.clone(),
         }
     }
 
     pub async fn execute(&self, caller: Caller, spec: &'static Spec, args: &[&[u8]]) -> Reply {
         let deadline_ms = self.worker.shared.settings.deadline_ms;
-        let outcome = match Searcher::new(self.worker.backend.clone(), caller, deadline_ms) {
-            Ok(searcher) if spec.is_write() => self.change(&searcher, spec, args).await,
-            Ok(searcher) => self.inquire(&searcher, caller, spec, args).await,
-            Err(error) => Err(error),
-        };
+        let outcome =
+            match Searcher::new(self.worker.backend.clone(), caller, self.connection.clone(), deadline_ms) {
+                Ok(searcher) if spec.is_write() => self.change(&searcher, spec, args).await,
+                Ok(searcher) => self.inquire(&searcher, caller, spec, args).await,
+                Err(error) => Err(error),
+            };
         outcome.unwrap_or_else(|error| error)
     }
 

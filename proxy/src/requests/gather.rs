@@ -78,25 +78,33 @@ impl Gather {
                 failure => failure,
             };
         }
-        Ok(match self.merge {
-            Merge::AllOk => parts.first().map_or(Bytes::from_static(b"+OK\r\n"), |p| p.reply.clone()),
-            Merge::Sum => sum(parts.iter().map(|p| &p.reply)),
-            Merge::Concat => concat(parts.iter().map(|p| &p.reply)),
-            Merge::RandomKey => self.any_key(&parts),
-            Merge::ByKeyOrder => by_key_order(&parts),
-            // SCAN is never merged: it visits one group after another. Searches have a merge of their own.
-            Merge::Scan | Merge::Search => malformed_reply(),
-        })
+        Ok(merge_parts(self.merge, &parts, self.protocol, self.seed))
     }
+}
 
-    fn any_key(&self, parts: &[Part]) -> Bytes {
-        let found: Vec<_> =
-            parts.iter().filter(|p| p.reply.starts_with(b"$") && !p.reply.starts_with(b"$-")).collect();
-        match found.len() {
-            0 => null(self.protocol),
-            count => found[(self.seed % count as u64) as usize].reply.clone(),
-        }
+/// Merges the replies of several groups to a read of a whole database. The first error among them is the result.
+pub fn merge_replies(merge: Merge, replies: Vec<Bytes>, protocol: Protocol, seed: u64) -> Bytes {
+    let error = replies.iter().find(|reply| reply.starts_with(b"-")).cloned();
+    let parts = Vec::from_iter(replies.into_iter().map(|reply| Part { reply, ..Part::default() }));
+    error.unwrap_or_else(|| merge_parts(merge, &parts, protocol, seed))
+}
+
+fn merge_parts(merge: Merge, parts: &[Part], protocol: Protocol, seed: u64) -> Bytes {
+    match merge {
+        Merge::AllOk => parts.first().map_or(Bytes::from_static(b"+OK\r\n"), |p| p.reply.clone()),
+        Merge::Sum => sum(parts.iter().map(|p| &p.reply)),
+        Merge::Concat => concat(parts.iter().map(|p| &p.reply)),
+        Merge::RandomKey => any_key(parts, seed).unwrap_or_else(|| null(protocol)),
+        Merge::ByKeyOrder => by_key_order(parts),
+        // SCAN is never merged: it visits one group after another. Searches have a merge of their own.
+        Merge::Scan | Merge::Search => malformed_reply(),
     }
+}
+
+fn any_key(parts: &[Part], seed: u64) -> Option<Bytes> {
+    let found: Vec<_> =
+        parts.iter().filter(|p| p.reply.starts_with(b"$") && !p.reply.starts_with(b"$-")).collect();
+    Some(found[seed.checked_rem(found.len() as u64)? as usize].reply.clone())
 }
 
 impl ReplyTarget for Gather {

@@ -127,6 +127,19 @@ impl Request {
             slots: None,
         }
     }
+
+    /// Returns the command in [`wire`] encoding, with additional `flags`.
+    pub fn encode(&self, flags: Flags) -> Vec<u8> {
+        let mut encoded = Vec::new();
+        self.outgoing(&borrow_args(&self.args), flags).put(&mut encoded);
+        encoded
+    }
+
+    fn outgoing<'a>(&'a self, args: &'a [&'a [u8]], flags: Flags) -> Outgoing<'a> {
+        let command = self.caller.outgoing(self.target, self.spec, args);
+        let (write, announced, slots) = (self.writes, self.announced, self.slots.as_ref());
+        Outgoing { flags: command.flags | flags, write, announced, slots, ..command }
+    }
 }
 
 /// Sends a command immediately, with additional [`wire`] `flags`, and returns a future for its reply.
@@ -143,14 +156,7 @@ pub fn send_request(
 
 /// Sends a command like [`send_request`], and its reply to `sink`.
 pub fn submit_request(backend: &dyn Submit, request: &Request, flags: Flags, sink: Sink) {
-    let Request { caller, target, spec, args, writes, announced, slots, .. } = request;
-    let args = borrow_args(args);
-    let mut command = caller.outgoing(*target, spec, &args);
-    command.flags |= flags;
-    command.write = *writes;
-    command.announced = *announced;
-    command.slots = slots.as_ref();
-    backend.submit(command, sink);
+    backend.submit(request.outgoing(&borrow_args(&request.args), flags), sink);
 }
 
 /// Sends a command like [`send_request`], for a caller that handles outcomes other than a reply.

@@ -2,6 +2,7 @@
 
 pub mod args;
 pub mod gather;
+pub mod instant;
 pub mod internal;
 pub mod scan;
 pub mod scope;

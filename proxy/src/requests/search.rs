@@ -1,6 +1,6 @@
 //! Sends the commands on search indexes to the groups (ADR 93). They cover all slots, on every listener.
 //!
-//! An inquiry goes to each group for its slots.
+//! An inquiry goes to each group for its slots, under `strict` at one instant.
 //! An inquiry is repeated while an index is stale, or if the groups have answered for different ones.
 //! One that scores text takes two rounds on several groups, of which the first collects the statistics.
 
@@ -24,6 +24,7 @@ use topology::{SlotSet, slot_of};
 
 use super::{
     args::{borrow_args, copy_args},
+    instant::InstantReader,
     internal::{Caller, Request, malformed_reply, send_request, submit_request},
     scope::{BroadcastPart, Scope},
 };
@@ -36,6 +37,9 @@ use crate::{
 const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 /// The time beyond its limit that a reader gets to report that itself.
 const READER_GRACE: Duration = Duration::from_secs(1);
+
+/// The inquiries that describe indexes, and need no instant.
+const DESCRIBING: [Id; 3] = [Id::FtInfo, Id::FtList, Id::FtAliaslist];
 
 /// The receiver of all replies to the parts of an inquiry, of which a move may make more. Each comes with true if it ends its part.
 struct Replies(mpsc::UnboundedSender<(Result<Bytes, RouteError>, bool)>);
@@ -113,6 +117,8 @@ pub fn beside_flush(
 pub struct Searcher {
     backend: Rc<dyn Submit>,
     caller: Caller,
+    /// Present if the client's queries see one instant.
+    instants: Option<InstantReader>,
     pub begun: Instant,
     /// The time from which the limit of an inquiry counts, which leaves out its waits for a stale index and for its turn at the leaders.
     attempted_at: Cell<Instant>,
@@ -121,12 +127,18 @@ pub struct Searcher {
 }
 
 impl Searcher {
-    pub fn new(backend: Rc<dyn Submit>, caller: Caller, deadline_ms: u64) -> Result<Self, Reply> {
+    pub fn new(
+        backend: Rc<dyn Submit>,
+        caller: Caller,
+        connection: Rc<dyn ReplyTarget>,
+        deadline_ms: u64,
+    ) -> Result<Self, Reply> {
         if backend.groups().is_empty() {
             return Err(RouteError::NO_CLUSTER.into());
         }
         let caller = Caller { keyspace: Keyspace::Whole, protocol: Protocol::Resp2, ..caller };
         Ok(Self {
+            instants: InstantReader::of(&backend, caller, connection),
             backend,
             caller,
             begun: Instant::now(),
@@ -156,7 +168,11 @@ impl Searcher {
         let mut pause = PAUSES.0;
         loop {
             let bytes = Cell::new(0);
-            let answers = self.ask_groups(&wrap_inquiry(id, &basis, args), limit, &bytes).await?;
+            let wrapped = wrap_inquiry(id, &basis, args);
+            let answers = match self.instants.as_ref().filter(|_| !DESCRIBING.contains(&id)) {
+                Some(instants) => self.ask_at_instant(instants, &wrapped, limit, &bytes).await?,
+                None => self.ask_groups(&wrapped, limit, &bytes).await?,
+            };
             let stale = match Round::from_iter(answers) {
                 Round::Done(partials)
                     if partials.iter().all(|partial| partial.index == partials[0].index) =>
@@ -180,6 +196,32 @@ impl Searcher {
         }
     }
 
+    async fn ask_at_instant(
+        &self,
+        instants: &InstantReader,
+        args: &[Bytes],
+        limit: Duration,
+        bytes: &Cell<usize>,
+    ) -> Result<Vec<Answer>, Reply> {
+        self.parts()?;
+        let request = |part: &SlotSet| Request {
+            slots: Some(part.clone()),
+            ..Request::new(self.caller, Target::Slot(slot_of(b"")), Id::SearchPart.spec(), args.to_vec())
+        };
+        let wait = async || self.ask_groups(args, limit, &Cell::new(0)).await.map(drop);
+        let (attempted_at, sent_at) = (self.attempted_at.get(), Instant::now());
+        let replies = instants.read((self.caller.client, &SlotSet::all()), (request, 0), wait).await?;
+        self.attempted_at.set(attempted_at + sent_at.elapsed());
+        replies.into_iter().map(|reply| answer_of(Ok(reply), bytes)).collect()
+    }
+
+    /// Returns the part of each group, provided that every slot has one.
+    fn parts(&self) -> Result<Vec<BroadcastPart>, RouteError> {
+        let parts = Scope::everything().parts(Id::SearchPart, &*self.backend);
+        let is_whole = parts.iter().map(|part| part.slots.len()).sum::<usize>() >= SlotSet::all().len();
+        is_whole.then_some(parts).ok_or(RouteError::SLOT_NOT_SERVED)
+    }
+
     async fn ask_groups(
         &self,
         args: &[Bytes],
@@ -188,11 +230,8 @@ impl Searcher {
     ) -> Result<Vec<Answer>, Reply> {
         let (sender, mut receiver) = mpsc::unbounded_channel();
         let replies = Rc::new(Replies(sender));
-        let parts = Scope::everything().parts(Id::SearchPart, &*self.backend);
+        let parts = self.parts()?;
         let mut open = parts.len();
-        if parts.iter().map(|part| part.slots.len()).sum::<usize>() < SlotSet::all().len() {
-            return Err(RouteError::ClusterDown("Hash slot not served").into());
-        }
         for part in parts {
             let request =
                 Request::new(self.caller, Target::Group(part.group), Id::SearchPart.spec(), args.to_vec());

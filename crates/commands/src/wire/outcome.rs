@@ -108,6 +108,11 @@ impl Outcome {
         bytes == [CUT]
     }
 
+    /// Returns true if these bytes are [`Outcome::Long`].
+    pub fn is_long(bytes: &[u8]) -> bool {
+        bytes == [LONG]
+    }
+
     /// Returns true if the outcomes of a batch end with [`Outcome::Cut`].
     #[inline]
     pub fn are_cut(mut outcomes: &[u8]) -> bool {

@@ -23,6 +23,7 @@ fn awaited(wait: &str) -> &str {
         "disk" => "the disk",
         "order" => "earlier batches",
         "stream" => "a proxy that reads slowly",
+        "barrier" => "a read of all groups",
         "keys" => "keys of other groups",
         "verdict" => "the verdict on a bundle",
         "write" => "a write",

@@ -98,12 +98,7 @@ pub(super) enum Payload<'a> {
 impl Payload<'_> {
     pub fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Payload::Command(c @ Outgoing { slots: Some(slots), .. }) => {
-                let slots = slots.to_bytes();
-                let args = [c.args, &[&slots[..]]].concat();
-                wire::put_command_with_writer(c.writer, out, c.id, c.flags | wire::FLAG_SLOTS, c.db, &args);
-            }
-            Payload::Command(c) => wire::put_command_with_writer(c.writer, out, c.id, c.flags, c.db, c.args),
+            Payload::Command(command) => command.put(out),
             Payload::Encoded(bytes) => out.extend_from_slice(bytes),
         }
     }

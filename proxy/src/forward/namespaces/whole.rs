@@ -1,27 +1,28 @@
 //! Runs commands on a whole namespace, such as HGETALL, group by group. Each group executes the command on its own shards. A
 //! group that has lost some of them declines, and its shards are retried with a newer topology. So
-//! each shard is processed exactly once, but the command is not atomic across groups.
+//! each shard is processed exactly once. Under `strict`, a read of one namespace also sees one instant.
 
-use std::{rc::Rc, time::Duration};
+use std::{rc::Rc, sync::LazyLock, time::Duration};
 
 use bytes::Bytes;
 use commands::{
     CommandError, Spec,
     error::NamespaceError,
     namespace::{Join, TASK, encode_shards, join_replies},
-    wire::Outcome,
+    wire::{FLAG_TAGGED, Outcome},
 };
 use futures::future::LocalBoxFuture;
 use resp::Reply;
 use tokio::time::{Instant, sleep};
-use topology::{GroupId, Namespaces, Slot, namespace::shards, slot_of};
+use topology::{GroupId, Namespaces, Slot, SlotSet, namespace::shards, slot_of};
 
 use crate::{
     backend_api::{RouteError, Submit, Target},
     connection::ClientContext,
     requests::{
-        args::{borrow_args, copy_args},
+        args::copy_args,
         gather::partly_executed,
+        instant::InstantReader,
         internal::{Caller, Request, malformed_reply, try_request},
     },
     worker::Call,
@@ -35,15 +36,22 @@ pub fn run(ctx: &mut ClientContext, rules: &Namespaces, args: &[&[u8]], call: Ca
     if call.spec.is_write() {
         shards().for_each(|shard| ctx.session.written.record(Target::Slot(shard)));
     }
-    let requests: Vec<_> = match call.spec.key_positions(args).count() {
+    let mut requests: Vec<_> = match call.spec.key_positions(args).count() {
         // With several keys, each key is executed as a separate command.
         2.. => args.iter().map(|key| KeyRequest::new(ctx, rules, &[key], call.spec)).collect(),
         _ => vec![KeyRequest::new(ctx, rules, args, call.spec)],
     };
-    let token = ctx.reply_async(call, async move {
+    let reader = ctx.instant_reader().filter(|_| !call.spec.is_write());
+    let takes_turn = reader.is_some();
+    // Commands that are sent at once stay in order with the client's earlier ones.
+    requests.iter_mut().filter(|it| !takes_turn || it.ordinary_slot.is_some()).for_each(KeyRequest::begin);
+    let work = async move {
         let mut by_key = Vec::with_capacity(requests.len());
         for pending in requests {
-            by_key.push(pending.finish().await);
+            by_key.push(match reader.as_ref().filter(|_| pending.ordinary_slot.is_none()) {
+                Some(reader) => pending.read_at_instant(reader).await,
+                None => pending.finish().await,
+            });
         }
         if let Some(error) = failure(by_key.iter().flatten(), call.spec.is_write()) {
             return error;
@@ -51,7 +59,8 @@ pub fn run(ctx: &mut ClientContext, rules: &Namespaces, args: &[&[u8]], call: Ca
         let mut replies: Vec<Reply> = by_key.into_iter().map(|replies| join_replies(join, replies)).collect();
         // A single key's reply is returned as it is; the counts of several keys are summed.
         if replies.len() == 1 { replies.remove(0) } else { join_replies(Join::Sum, replies) }
-    });
+    };
+    let token = if takes_turn { ctx.reply_in_turn(call, work) } else { ctx.reply_async(call, work) };
     ctx.hold_invalidations(token);
 }
 
@@ -66,34 +75,66 @@ fn failure<'a>(mut replies: impl Iterator<Item = &'a Reply> + Clone, writes: boo
 
 type OutcomeFuture = LocalBoxFuture<'static, Result<Outcome, RouteError>>;
 
-/// A command on one key whose requests to the groups are in flight.
+/// A command on one key, with its requests to the groups that are in flight.
 struct KeyRequest {
     backend: Rc<dyn Submit>,
     caller: Caller,
     spec: &'static Spec,
     args: Vec<Bytes>,
+    /// The slot of the key, unless that is a namespace.
+    ordinary_slot: Option<Slot>,
     in_flight: Vec<(Vec<Slot>, OutcomeFuture)>,
 }
 
 impl KeyRequest {
-    /// Sends the command immediately, so that it stays in order with the client's earlier commands.
     fn new(ctx: &ClientContext, rules: &Namespaces, args: &[&[u8]], spec: &'static Spec) -> Self {
+        let name = spec.key_positions(args).next().map_or(&[][..], |at| args[at]);
+        let ordinary_slot = rules.phase_of(name).is_none().then(|| slot_of(name));
         let backend = ctx.worker.backend.clone();
-        let args = copy_args(args);
-        let mut pending = Self { backend, caller: ctx.caller(), spec, args, in_flight: Vec::new() };
-        let name = spec.key_positions(&borrow_args(&pending.args)).next().map(|at| pending.args[at].clone());
-        let name = name.unwrap_or_default();
-        match rules.phase_of(&name) {
-            Some(_) => pending.send(shards().collect()),
-            None => {
-                let target = Target::Slot(slot_of(&name));
-                let args = pending.args.clone();
-                let request = Request::new(pending.caller, target, spec, args);
-                let answer = try_request(&*pending.backend, &request, 0);
-                pending.in_flight.push((Vec::new(), Box::pin(answer)));
-            }
+        Self {
+            backend,
+            caller: ctx.caller(),
+            spec,
+            args: copy_args(args),
+            ordinary_slot,
+            in_flight: Vec::new(),
         }
-        pending
+    }
+
+    fn begin(&mut self) {
+        let Some(slot) = self.ordinary_slot else { return self.send(shards().collect()) };
+        let request = Request::new(self.caller, Target::Slot(slot), self.spec, self.args.clone());
+        self.in_flight.push((Vec::new(), Box::pin(try_request(&*self.backend, &request, 0))));
+    }
+
+    /// Returns the request for shards of one group, of which there is at least one.
+    fn on_shards(&self, slots: &[Slot]) -> Request {
+        let mut args = vec![Bytes::from(encode_shards(slots)), super::id_of(self.spec)];
+        args.extend_from_slice(&self.args);
+        let request = Request::new(self.caller, Target::Slot(slots[0]), TASK.spec(), args);
+        Request { writes: self.spec.is_write(), ..request }
+    }
+
+    fn parse(&self, reply: &Bytes) -> Reply {
+        resp::parse(reply, self.caller.protocol)
+            .ok()
+            .flatten()
+            .map_or_else(malformed_reply, |(reply, _)| reply)
+    }
+
+    /// Returns the reply or the error of each part, all of one instant.
+    async fn read_at_instant(&self, reader: &InstantReader) -> Vec<Reply> {
+        static SHARDS: LazyLock<SlotSet> = LazyLock::new(|| SlotSet::from_slots(shards()));
+        let request = |part: &SlotSet| self.on_shards(&Vec::from_iter(part.iter()));
+        let wait = async || {
+            let (backend, args) = (self.backend.clone(), self.args.clone());
+            let mut each = Self { backend, args, in_flight: Vec::new(), ..*self };
+            each.begin();
+            failure(each.finish().await.iter(), false).map_or(Ok(()), Err)
+        };
+        let flags = self.caller.flags | FLAG_TAGGED;
+        let replies = reader.read((self.caller.client, &SHARDS), (request, flags), wait).await;
+        replies.map_or_else(|error| vec![error], |replies| replies.iter().map(|it| self.parse(it)).collect())
     }
 
     /// Sends one request per group, naming that group's shards. Shards that no group serves share one more
@@ -107,13 +148,8 @@ impl KeyRequest {
                 None => parts.push((group, vec![slot])),
             }
         }
-        let spec = TASK.spec();
         for (_, slots) in parts {
-            let mut args = vec![Bytes::from(encode_shards(&slots)), super::id_of(self.spec)];
-            args.extend_from_slice(&self.args);
-            let target = Target::Slot(slots[0]);
-            let writes = self.spec.is_write();
-            let request = Request { writes, ..Request::new(self.caller, target, spec, args) };
+            let request = self.on_shards(&slots);
             self.in_flight.push((slots, Box::pin(try_request(&*self.backend, &request, self.caller.flags))));
         }
     }
@@ -126,10 +162,7 @@ impl KeyRequest {
             let mut left = Vec::new();
             for (slots, answer) in std::mem::take(&mut self.in_flight) {
                 match answer.await {
-                    Ok(Outcome::Reply(bytes)) => {
-                        let reply = resp::parse(&bytes, self.caller.protocol).ok().flatten();
-                        replies.push(reply.map_or_else(malformed_reply, |(reply, _)| reply));
-                    }
+                    Ok(Outcome::Reply(bytes)) => replies.push(self.parse(&bytes)),
                     Ok(Outcome::Moved) => left.extend(slots),
                     Ok(other) => replies.push(other.into_reply()),
                     Err(error) => replies.push(error.into()),

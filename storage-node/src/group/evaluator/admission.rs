@@ -68,6 +68,9 @@ impl Evaluator {
         let session = incoming.batch.session;
         let seq = incoming.batch.seq;
         if seq == 0 {
+            if incoming.batch.instant.is_some() {
+                return self.take_instant_step(state, incoming);
+            }
             if self.answer_for_job(&incoming) || self.postpones_kill(&incoming) {
                 return;
             }

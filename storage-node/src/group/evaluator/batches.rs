@@ -61,7 +61,7 @@ impl Evaluator {
         // A message precedes the writes that its publisher has sent after the reply.
         self.journal_messages();
         if self.state().may_execute()
-            && (!self.table.backlog.is_empty() || self.parked.first_ready().is_some())
+            && (!self.table.backlog.is_empty() || self.first_ready_parked().is_some())
         {
             self.drain_backlog().await;
         }
@@ -128,6 +128,9 @@ impl Evaluator {
         self.progress.executed(begun_at.elapsed(), executed.advances() && !incoming.is_urgent());
         match executed {
             Executed::Suspended(batch) => self.suspend(incoming, *batch, &start),
+            executed if incoming.batch.instant.is_some() && executed.is_long() => {
+                self.begin_job_at_instant(state, incoming)
+            }
             executed => {
                 let may_skip_log =
                     may_skip_log && self.pending.is_unchanged_since(&start) && self.holds_lease();
@@ -244,7 +247,7 @@ impl Evaluator {
             // The batch read an expired key. Delete expired keys now, so that there is an entry for the reply
             // to wait for.
             self.expire(state);
-            if rules.waits_for_keys {
+            if rules.waits_for_keys || self.barriers.is_closed() {
                 self.need_entry();
             }
         }

@@ -98,6 +98,7 @@ fn is_short_read(batch: &Batch) -> bool {
     batch.seq == 0
         && batch.queue_wait_ms == 0
         && !batch.is_job
+        && batch.instant.is_none()
         && batch.commands.len() <= BYTES_MAX
         && commands.by_ref().take(COMMANDS_MAX).all(|command| command.is_ok_and(is_short))
         && commands.next().is_none()

@@ -60,7 +60,9 @@ impl Evaluator {
 
     /// Deletes expired keys at a tick, or leaves them to the next entry if the pending one is full.
     pub(super) fn expire_on_tick(&mut self) {
-        if self.pending.len() < ENTRY_BYTES_MAX {
+        if self.barriers.is_closed() {
+            self.barriers.has_missed_tick = true;
+        } else if self.pending.len() < ENTRY_BYTES_MAX {
             self.expire_keys();
         } else {
             self.expiry.overdue.get_or_insert(self.pending.entry_seq());
@@ -117,6 +119,9 @@ impl Evaluator {
 
     /// Adds the deletion of expired keys to the pending entry.
     pub(super) fn expire(&mut self, state: &GroupState) {
+        if self.barriers.is_closed() {
+            return;
+        }
         self.expiry.overdue = None;
         let entry_seq = self.pending.entry_seq();
         let now_ms = self.time.now_ms();

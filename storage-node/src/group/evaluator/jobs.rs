@@ -29,8 +29,9 @@ use crate::group::{
     store::state::GroupState,
 };
 
-/// The most jobs of a group that run at once.
+/// The most jobs of a group that run at once, and the most reads at one instant besides them. Those lose their instant if they wait.
 const RUNNING_MAX: usize = 16;
+const AT_INSTANT_MAX: usize = 48;
 /// The multiple of a delta's share of memory that snapshots may pin before further jobs wait.
 const PINNED_DELTAS_MAX: usize = 4;
 /// The longest time that a job takes in the simulation.
@@ -52,6 +53,7 @@ pub(super) struct Uncommitted {
     /// The number of the job's batch in the table.
     pub session: u64,
     pub writes: bool,
+    is_at_instant: bool,
     pub admitted: Admitted,
     conditions: Conditions,
     /// The entry after which the job gets a snapshot: its first one, or one with the parcel that this entry has.
@@ -101,6 +103,10 @@ impl Jobs {
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.uncommitted.is_empty() && self.remainders.is_empty() && self.queued.is_empty()
+    }
+
+    fn running(&self, is_at_instant: bool) -> usize {
+        self.uncommitted.iter().filter(|job| job.is_at_instant == is_at_instant).count()
     }
 
     /// Returns true if a job holds keys, or has stored parts that no key has.
@@ -180,7 +186,8 @@ impl Evaluator {
             loans.withdraw(session);
             self.table.take(Wait::Keys, session);
         }
-        if self.must_queue(state, writes) {
+        let is_at_instant = incoming.batch.instant.is_some();
+        if self.must_queue(state, writes, is_at_instant) {
             self.jobs.queued.push_back(session);
             self.keep_batch_of_job(incoming);
             return None;
@@ -211,6 +218,7 @@ impl Evaluator {
             link,
             session,
             writes,
+            is_at_instant,
             admitted,
             conditions,
             snapshot_after: Some(if is_early { 0 } else { self.pending.latest_entry() }),
@@ -223,10 +231,10 @@ impl Evaluator {
         None
     }
 
-    fn must_queue(&mut self, state: &GroupState, writes: bool) -> bool {
-        let running = self.jobs.uncommitted.len();
-        running >= RUNNING_MAX
-            || running > 0 && state.pinned_bytes() > PINNED_DELTAS_MAX * self.shared.node.delta_share.bytes()
+    fn must_queue(&mut self, state: &GroupState, writes: bool, is_at_instant: bool) -> bool {
+        self.jobs.running(is_at_instant) >= if is_at_instant { AT_INSTANT_MAX } else { RUNNING_MAX }
+            || !self.jobs.uncommitted.is_empty()
+                && state.pinned_bytes() > PINNED_DELTAS_MAX * self.shared.node.delta_share.bytes()
             || writes && self.pending.loans().is_lending_paused(Instant::now())
     }
 
@@ -335,16 +343,15 @@ impl Evaluator {
 
     /// Moves the queued batches that may begin now to the backlog, from which they are admitted anew.
     pub(super) fn dequeue_jobs(&mut self, state: &GroupState) {
-        let mut places = RUNNING_MAX.saturating_sub(self.jobs.uncommitted.len());
+        let mut places = RUNNING_MAX.saturating_sub(self.jobs.running(false));
         for session in std::mem::take(&mut self.jobs.queued) {
-            let Some(writes) = self.table.get(Wait::Job, session).map(|it| it.batch.seq > 0) else {
-                continue;
-            };
-            if places == 0 || self.must_queue(state, writes) {
+            let Some(Incoming { batch, .. }) = self.table.get(Wait::Job, session) else { continue };
+            let (writes, is_at_instant) = (batch.seq > 0, batch.instant.is_some());
+            if places == 0 && !is_at_instant || self.must_queue(state, writes, is_at_instant) {
                 self.jobs.queued.push_back(session);
                 continue;
             }
-            places -= 1;
+            places -= usize::from(!is_at_instant);
             let incoming = self.table.take(Wait::Job, session);
             self.table.backlog.extend(incoming.map(|it| Incoming { mode: Mode::Ordinary, ..it }));
         }

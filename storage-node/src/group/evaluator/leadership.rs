@@ -44,6 +44,11 @@ impl Leadership {
     pub(super) fn holds_lease(&self, shared: &Shared, raft: &Raft<StateMachine>) -> bool {
         matches!(self, Self::Serving(leader, _) if machine::holds_lease(shared, raft, leader))
     }
+
+    /// Returns true if this replica serves and has heard its quorum of late, although a short lease may have lapsed.
+    pub(super) fn hears_quorum(&self, shared: &Shared, raft: &Raft<StateMachine>) -> bool {
+        matches!(self, Self::Serving(leader, _) if machine::hears_quorum(shared, raft, leader))
+    }
 }
 
 impl Evaluator {

@@ -24,6 +24,7 @@ mod expiry;
 mod hold;
 mod idle_sessions;
 mod indexing;
+mod instants;
 mod job_entries;
 mod job_ticks;
 mod jobs;
@@ -80,7 +81,7 @@ use super::{
     machine::StateMachine,
     observers::Observers,
     queues::{LongCommand, ReplyQueue, Request},
-    schedule::{Action, Progress, Rest, Slice, State, Table, Wait},
+    schedule::{Action, Barriers, Progress, Rest, Slice, State, Table, Wait},
     shared::{Phase, Shared},
     view::{EntryHeader, Pending},
 };
@@ -113,6 +114,7 @@ pub struct Evaluator {
     parked: Parked,
     suspended: Option<Suspended>,
     jobs: Jobs,
+    barriers: Barriers,
     /// The command that has recently held the group for the longest time.
     long_command: Option<LongCommand>,
     session_seqs: SessionSeqs,
@@ -158,6 +160,7 @@ impl Evaluator {
             parked: Parked::default(),
             suspended: None,
             jobs: Jobs::default(),
+            barriers: Barriers::default(),
             long_command: None,
             session_seqs: SessionSeqs::default(),
             unlogged: Default::default(),
@@ -251,6 +254,7 @@ impl Evaluator {
     /// Resolves when the work in progress can go on.
     async fn own_event(&mut self, rest: Rest, mut delay_timer: Pin<&mut Sleep>) -> Event {
         let lingers_until = self.lingers_until();
+        let lapses_at = self.barriers.next_lapse();
         let commit_delay = &self.shared.node.commit_delay;
         let may_propose = async {
             if let Some(until) = lingers_until {
@@ -266,6 +270,7 @@ impl Evaluator {
             () = self.shared.applied.notified(), if matches!(self.leadership, Leadership::CatchingUp(_)) => Event::Applied,
             () = may_propose, if rest.awaits_commit_delay => Event::Work,
             () = self.parked.fetched.notified(), if !self.parked.is_empty() => Event::Work,
+            () = instants::lapse(lapses_at), if rest.awaits_lapse => Event::Work,
             () = throttle(), if rest.polls => Event::Request(Request::Jobs),
             () = yield_between_slices(), if rest.only_yields => Event::Work,
         }
@@ -274,7 +279,10 @@ impl Evaluator {
     /// Returns the facts that decide what this evaluator may do now.
     #[inline]
     fn state(&self) -> State {
+        let barrier = self.barrier();
         State {
+            barrier,
+            has_due_barrier: self.due_barriers(barrier).next().is_some(),
             is_serving: self.is_serving(),
             must_stop: self.shared.must_stop(),
             has_hold: self.hold.is_some(),
@@ -312,6 +320,8 @@ impl Evaluator {
         while let Some(action) = self.state().next(last) {
             match action {
                 Action::Resume => self.resume().await,
+                Action::Lower => self.lower_barriers(),
+                Action::Raise => self.raise_barriers(),
                 Action::Index => self.index(),
                 Action::Jobs => self.advance_jobs(),
                 Action::Loans | Action::NewLoans => self.advance_wait_queue().await,

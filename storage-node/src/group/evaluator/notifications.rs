@@ -110,7 +110,7 @@ impl Evaluator {
     /// off would otherwise never report the changes that a new leader makes.
     pub(super) fn stop_stale_tracking(&mut self) {
         let is_stale =
-            self.observers.is_tracking_stale(|| self.leadership.holds_lease(&self.shared, &self.raft));
+            self.observers.is_tracking_stale(|| self.leadership.hears_quorum(&self.shared, &self.raft));
         if is_stale {
             self.stop_tracking();
         }

@@ -70,7 +70,7 @@ impl Parked {
     }
 
     /// Returns the position of the first batch that waits neither for the disk nor for an earlier batch.
-    pub fn first_ready(&self) -> Option<usize> {
+    fn first_ready(&self) -> Option<usize> {
         self.batches.iter().enumerate().position(|(at, batch)| {
             batch.fetch.as_ref().is_none_or(|fetch| fetch.is_done()) && !self.holds_back(at, &batch.footprint)
         })
@@ -93,11 +93,16 @@ impl Parked {
 }
 
 impl Evaluator {
+    /// Returns the position of the first parked batch that can go on. None does behind a barrier.
+    pub(super) fn first_ready_parked(&self) -> Option<usize> {
+        self.parked.first_ready().filter(|_| !self.bars_writes())
+    }
+
     /// Takes the next batch to execute, and sets those aside that have to wait for the disk or their streams.
     pub(super) fn next_batch(&mut self, state: &GroupState) -> Option<Incoming> {
         loop {
             let is_partial = self.has_partial_read();
-            if !is_partial && let Some(at) = self.parked.first_ready() {
+            if !is_partial && let Some(at) = self.first_ready_parked() {
                 let mut batch = self.parked.batches.remove(at)?;
                 let number = batch.number;
                 let mut incoming =
@@ -126,6 +131,18 @@ impl Evaluator {
                 self.table.put(Wait::Disk, number, incoming);
                 self.parked.batches.insert(at, batch);
                 continue;
+            }
+            if self.bars_writes()
+                && let Some(write) = self.table.backlog.pop_front_if(|it| it.batch.seq > 0)
+            {
+                self.table.barred.push_back(write);
+                continue;
+            }
+            // The steps of an instant wait neither for the disk nor for their stream, because writes wait for them.
+            if let Some(step) =
+                self.table.backlog.pop_front_if(|it| it.batch.seq == 0 && it.batch.instant.is_some())
+            {
+                return Some(step);
             }
             if !is_partial && self.parked.batches.len() >= PARKED_MAX
                 || self.awaits_long_entry()

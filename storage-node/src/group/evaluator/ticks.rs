@@ -22,7 +22,7 @@ impl Evaluator {
             return;
         }
         self.stop_stale_tracking();
-        if !self.is_at_rest() && !self.holds_lease() {
+        if !self.is_at_rest() && !self.leadership.hears_quorum(&self.shared, &self.raft) {
             if self.has_lost_quorum() {
                 self.release_stuck();
             }
@@ -110,7 +110,7 @@ impl Evaluator {
         self.cancel_jobs(|_| true);
         self.jobs.queued.clear();
         self.table.refuse(
-            &[Wait::Disk, Wait::Order, Wait::Stream, Wait::Keys, Wait::Job, Wait::Verdict],
+            &[Wait::Disk, Wait::Order, Wait::Stream, Wait::Barrier, Wait::Keys, Wait::Job, Wait::Verdict],
             0,
             0,
         );

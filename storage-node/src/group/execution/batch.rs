@@ -82,6 +82,11 @@ pub enum Executed {
 }
 
 impl Executed {
+    /// Returns true if the first command has proved to be long.
+    pub fn is_long(&self) -> bool {
+        matches!(self, Self::Done { replies, .. } if wire::take_bytes(&mut &replies[..]).is_ok_and(Outcome::is_long))
+    }
+
     /// Returns true if commands have ended in this time slice, and no script is left running.
     pub fn advances(&self) -> bool {
         match self {

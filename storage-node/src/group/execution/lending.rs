@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use commands::{indexes::answer_home, wire::put_bytes};
+use commands::{CommandError, indexes::answer_home, wire::put_bytes};
 use datatypes::{
     DatabaseMap, Kv, KvMut, ReadView, Record, Savepoints as _, ScanContext as _, Slot, StoreError, database,
     key,
@@ -11,11 +11,14 @@ use datatypes::{
     size::pair_bytes,
     slots, swap,
 };
-use proto::v1::{FetchedRange, LoanLend, LoanName, LoanRange, LoanRead, LoanRecords, LoanReturn, MemoryUse};
+use proto::v1::{
+    FetchedRange, LoanLend, LoanName, LoanRange, LoanRead, LoanRecords, LoanReturn, MemoryUse, OpenReturn,
+};
+use resp::Reply;
 use search::Catalog;
 use topology::moves::MoveStage;
 
-use super::{Execution, SLICE};
+use super::{Evaluated, Execution, SLICE};
 use crate::group::{
     loans::{
         changes::{ReturnedChanges, ReturnedRecord, bit_of},
@@ -219,6 +222,24 @@ fn apply(view: &mut View<'_>, changes: ReturnedChanges) -> Result<(), StoreError
     catalog.map_or(Ok(()), |record| Catalog::adopt(view, &record))
 }
 
+/// Runs a read that sees the changes of these returns, although the group has not taken them back.
+pub(super) fn read_with(
+    returns: &[OpenReturn],
+    mut view: View<'_>,
+    read: impl FnOnce(&mut View<'_>) -> Result<Reply, CommandError>,
+) -> Evaluated {
+    let shown = returns.iter().try_for_each(|open| {
+        view.look_for_indexes();
+        apply(&mut view, decode(&open.changes)?)
+    });
+    let result = shown.map_err(CommandError::from).and_then(|()| read(&mut view));
+    view.finish_read(result)
+}
+
+fn decode(changes: &Bytes) -> Result<ReturnedChanges, StoreError> {
+    ReturnedChanges::decode(changes).map_err(|_| StoreError::Corrupt("return"))
+}
+
 /// Swaps two databases of any size. If the group is in a move and cannot rewrite them, the move's copy begins again.
 fn swap_anyhow(view: &mut View<'_>, a: u8, b: u8) -> Result<(), StoreError> {
     view.savepoint();
@@ -363,8 +384,7 @@ impl Execution<'_> {
         self.begin_batch();
         let lender = self.pending.loans().lender();
         if !returned.changes.is_empty() && returned.loans.iter().all(|loan| lender.has(loan)) {
-            let changes =
-                ReturnedChanges::decode(&returned.changes).map_err(|_| StoreError::Corrupt("return"))?;
+            let changes = decode(&returned.changes)?;
             let is_skipped = self.shared.settings.planted.has(planted::Bug::UnindexedReturn);
             let cause = if is_skipped { Cause::Conversion } else { Cause::Return };
             self.pending.write(self.state, cause, |view| apply(view, changes))?;

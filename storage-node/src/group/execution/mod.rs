@@ -172,7 +172,9 @@ impl Executor {
         pending.limit_scan_cache(shared.node.scan_share.bytes());
         pending.usage().configure(&facts.settings);
         pending.loans().follow_slots(assignment.slots);
-        let command_time_ms = pending.loans().bundle_time_ms().map_or(time_ms, |ms| ms.min(time_ms));
+        let fixed_ms = incoming.batch.instant.as_ref().map(|step| step.time_ms);
+        let command_time_ms =
+            fixed_ms.or(pending.loans().bundle_time_ms()).map_or(time_ms, |ms| ms.min(time_ms));
         let turn = pending.loans().turn();
         let disk_bytes =
             if turn.is_some_and(|turn| turn.is_disk_full) { 0 } else { shared.node.disk_space.bytes() };
@@ -253,7 +255,7 @@ pub struct Execution<'a> {
     pending: &'a mut Pending,
     observers: &'a mut Observers,
     table: &'a mut Table,
-    /// The group time of this slice, in milliseconds, and the time that its commands see. That of a bundle may be earlier.
+    /// The group time of this slice, in milliseconds, and the time that its commands see. That of a bundle or an instant may be earlier.
     time_ms: u64,
     command_time_ms: u64,
     /// The milliseconds by which group time may still jump ahead.
@@ -377,6 +379,9 @@ impl Execution<'_> {
         view.set_scope(scope);
         let args = Args::new(&command.args);
         let cx = cx.for_store(&view);
+        if let (Some(step), Some(Handler::Read(run))) = (&self.incoming.batch.instant, spec.handler()) {
+            return lending::read_with(&step.returns, view, |view| run(view, &args, &cx));
+        }
         let result = match spec.handler() {
             _ if is_imported => commands::replicated::execute(spec, &mut view, &command.args, &cx),
             Some(Handler::Read(run)) => run(&mut view, &args, &cx),
@@ -409,6 +414,9 @@ impl Execution<'_> {
         let cx = Cx { db: database::shards_of(command.db), spool: None, ..self.context(command) };
         let mut view = self.pending.view(self.state, self.cause(command));
         let cx = cx.for_store(&view);
+        if let Some(step) = &self.incoming.batch.instant {
+            return Step::Done(lending::read_with(&step.returns, view, |view| task.run(view, &cx)));
+        }
         let result = task.run(&mut view, &cx);
         Step::Done(view.finish(result))
     }

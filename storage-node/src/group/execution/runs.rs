@@ -55,7 +55,17 @@ impl Execution<'_> {
         {
             return Access::Unchecked;
         }
-        self.pending.loans().checked_access()
+        self.checked_access()
+    }
+
+    /// Returns the rules for the keys of a command that is checked.
+    #[inline]
+    pub(super) fn checked_access(&mut self) -> Access {
+        if self.incoming.batch.instant.is_some() {
+            Access::Instant
+        } else {
+            self.pending.loans().checked_access()
+        }
     }
 
     pub(super) fn reports(&self) -> Reports {

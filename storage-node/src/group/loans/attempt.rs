@@ -33,6 +33,8 @@ pub enum Access {
     Ordinary,
     /// The command is of the run with this ticket. It may use served or held keys that no older run claims.
     WaitQueue(Ticket),
+    /// The command is a read at one instant. It may use lent keys too, because it sees their returns.
+    Instant,
     /// The command is only tried to learn which keys of other groups it uses.
     Scout,
 }
@@ -132,7 +134,7 @@ impl Loans {
     /// scripts are rolled back together.
     #[inline]
     pub fn has_missed(&self) -> bool {
-        matches!(self.access, Access::Ordinary | Access::WaitQueue(_)) && self.misses.any()
+        matches!(self.access, Access::Ordinary | Access::WaitQueue(_) | Access::Instant) && self.misses.any()
     }
 
     /// Returns true if the current attempt will be rolled back.
@@ -144,7 +146,7 @@ impl Loans {
     #[inline]
     pub fn are_own_keys_free(&self) -> bool {
         self.wait_queue.is_empty() && !self.lender.has_loans() && self.reserved.is_empty()
-            || self.access == Access::Scout
+            || matches!(self.access, Access::Scout | Access::Instant)
     }
 
     /// Returns true if the run with this ticket may use a key, or all keys of a group. Its claims on groups take the place
@@ -172,6 +174,7 @@ impl Loans {
     pub fn admit(&mut self, name: &Bytes) -> Result<(), StoreError> {
         let is_at_hand = match self.access {
             Access::Unchecked => true,
+            Access::Instant => self.is_own(name),
             Access::Ordinary => {
                 let is_lent = self.lender.home_of(name).is_some() && !self.planted.has(Bug::LentKeyIsUsed);
                 self.is_own(name) && !is_lent && !self.wait_queue.is_firmly_claimed(name)
@@ -199,7 +202,7 @@ impl Loans {
                 !self.lender.has_loans() && self.holds_all_groups(ticket)
             }
             (_, Breadth::AllGroups) => false,
-            _ => !self.lender.has_loans(),
+            (access, _) => access == Access::Instant || !self.lender.has_loans(),
         };
         if !is_at_hand {
             self.misses.breadth.set(self.misses.breadth.get().max(breadth));

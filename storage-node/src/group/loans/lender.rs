@@ -158,7 +158,20 @@ impl Lender {
     }
 
     pub fn has(&self, name: &LoanName) -> bool {
-        self.loans.get(&name.key).is_some_and(|loan| loan.id == name.id)
+        self.has_loan(&name.key, name.id)
+    }
+
+    pub fn has_loan(&self, key: &[u8], id: u64) -> bool {
+        self.loans.get(key).is_some_and(|loan| loan.id == id)
+    }
+
+    /// Returns the groups to which keys are lent, or for which some are booked.
+    pub fn homes(&self) -> BTreeSet<GroupId> {
+        self.loans
+            .values()
+            .map(|loan| loan.home)
+            .chain(self.bookings.waiting().map(|(home, _)| home))
+            .collect()
     }
 
     /// Returns the most bytes of values that the loan of a key may carry.

@@ -4,7 +4,7 @@
 //! that they lack from the [`lender`] of another group. This module decides, and the evaluator logs and sends. Invariants:
 //!
 //! - A lender neither reads, writes, expires, evicts nor gives away a lent key, except to answer its home. Only a search
-//!   reads the lender's copy, if the key was lent after it arrived.
+//!   reads the lender's copy, if the key was lent after it arrived, and a read at one instant, which also sees the key's return.
 //! - A loan ends only by a return with its id, and never by a timeout.
 //! - A closed request never reopens, and a home uses a key only while its request is open.
 //! - A command's effects, reply and stored returns are in one entry.
@@ -39,7 +39,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use datatypes::{System, key};
 use planted::Planted;
-use proto::v1::{LoanTicket, loan_message::Body};
+use proto::v1::{LoanTicket, OpenReturn, loan_message::Body};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use topology::{GroupId, Slot, SlotSet, moves::MovePhase};
@@ -199,8 +199,10 @@ pub struct Loans {
     ended: (u64, Duration),
     /// The ticket after which runs have waited for work that has ended since the last whole pass. Their deadlines begin anew.
     advanced_before: Option<Ticket>,
-    /// The time until which no run that writes is executed.
+    /// The time until which no run that writes is executed, for the sake of a moment or a move.
     wait_queue_paused_until: Option<Instant>,
+    /// The time until which no run that writes is executed, for the sake of a read at one instant.
+    drains_until: Option<Instant>,
     /// The time until which a long script, here or in another group, counts as holding up the group.
     held_up_until: Option<Instant>,
     /// The age from which on a run's progress does not extend its deadline. Waiting uses no processor time, so the limit on
@@ -282,11 +284,32 @@ impl Loans {
             self.lender.pause_until(now + self.timeouts.pause());
             self.is_due = true;
         }
-        let has_stuck_verdict =
-            self.verdicts.oldest().is_some_and(|since| now >= since + self.timeouts.stuck());
-        if wait_queue && !has_stuck_verdict && !self.home.has_stuck_return(self.timeouts, now) {
+        if wait_queue && !self.has_stuck_changes(now) {
             self.wait_queue_paused_until = Some(now + self.timeouts.pause());
         }
+    }
+
+    /// Returns true if another group has not confirmed a change for so long that a pause would not help.
+    fn has_stuck_changes(&self, now: Instant) -> bool {
+        self.verdicts.oldest().is_some_and(|since| now >= since + self.timeouts.stuck())
+            || self.home.has_stuck_return(self.timeouts, now)
+    }
+
+    /// Returns the changes that this group has made to keys of others and that those may lack, or `None` if a read cannot take
+    /// them along.
+    pub fn open_returns(&self) -> Option<Vec<OpenReturn>> {
+        self.verdicts.oldest().is_none().then(|| self.home.open_returns())?
+    }
+
+    /// Begins no further changes to keys of other groups for a moment, or until a read has got its instant.
+    pub fn drain(&mut self, now: Instant) {
+        if !self.has_stuck_changes(now) {
+            self.drains_until = Some(now + self.timeouts.pause());
+        }
+    }
+
+    pub fn end_draining(&mut self) {
+        self.is_due |= self.drains_until.take().is_some() && !self.is_idle();
     }
 
     /// Makes each run find out again what it needs, because the group's slots or namespace rules have changed.

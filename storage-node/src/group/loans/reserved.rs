@@ -65,7 +65,7 @@ impl Reserved {
             _ if self.is_adding || self.is_retrying => false,
             Access::Ordinary => self.keeps_from(name, Ticket::YOUNGEST),
             Access::WaitQueue(ticket) => self.keeps_from(name, ticket),
-            Access::Unchecked | Access::Scout => false,
+            Access::Unchecked | Access::Instant | Access::Scout => false,
         }
     }
 

@@ -60,7 +60,7 @@ impl Loans {
         }
         let (arrived_at, time_ms) = match self.access {
             _ if !self.lender.has_loans() || self.planted.has(Bug::SearchPassesLoan) => return Ok(u64::MAX),
-            Access::Unchecked | Access::Scout => return Ok(u64::MAX),
+            Access::Unchecked | Access::Instant | Access::Scout => return Ok(u64::MAX),
             Access::Ordinary => (Instant::now(), u64::MAX),
             Access::WaitQueue(ticket) => self.wait_queue.run(ticket).arrival,
         };

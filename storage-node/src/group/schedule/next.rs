@@ -12,6 +12,8 @@ const INDEXING_BYTES_MAX: usize = 512 << 10;
 pub enum Action {
     /// Runs a time slice of the suspended batch. No other batch may run before its end.
     Resume,
+    /// Ends the barriers that have lapsed, and lets the work behind the last one go on.
+    Lower,
     /// Runs a slice of indexing. It precedes the batches, so that no stream of writes keeps a query waiting.
     Index,
     /// Takes the parcels and results of jobs, and applies a slice of their stored changes. That may free keys for the runs.
@@ -26,15 +28,17 @@ pub enum Action {
     Evict,
     /// Asks for the keys of the runs that this round has added, so that they need no further round.
     NewLoans,
+    /// Raises the barriers that reads have asked for. The work behind the earlier ones has had its turn.
+    Raise,
     /// Sends the messages to other groups whose entries are settled.
     Send,
     /// Proposes the pending entry, unless the commit delay expects more batches.
     Propose,
 }
 
-const ROUND: [Action; 10] = {
+const ROUND: [Action; 12] = {
     use Action::*;
-    [Resume, Index, Jobs, Loans, Batches, Expire, Evict, NewLoans, Send, Propose]
+    [Resume, Lower, Index, Jobs, Loans, Batches, Expire, Evict, NewLoans, Raise, Send, Propose]
 };
 
 /// The state of the suspended batch.
@@ -47,6 +51,18 @@ pub enum Slice {
     AwaitsRecords,
 }
 
+/// The state of the barriers that keep a leader from changing keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Barrier {
+    #[default]
+    None,
+    /// No work waits behind the barriers, so they do not lapse.
+    Unnoticed,
+    Awaited,
+    /// The last barrier has gone, and the work behind it has not gone on yet.
+    Over,
+}
+
 /// The facts about a leader that decide what it does next.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct State {
@@ -56,6 +72,9 @@ pub struct State {
     /// True while an export or a move holds the proposals back.
     pub has_hold: bool,
     pub slice: Slice,
+    pub barrier: Barrier,
+    /// True if a read has asked for a barrier, and need not wait for the present ones.
+    pub has_due_barrier: bool,
     pub has_backlog: bool,
     pub has_parked: bool,
     /// True if the first batch of the backlog is a read that is partly answered.
@@ -87,6 +106,8 @@ pub struct Rest {
     pub takes_loads: bool,
     /// True if the wait ends when the commit delay is over.
     pub awaits_commit_delay: bool,
+    /// True if the wait ends when a barrier lapses.
+    pub awaits_lapse: bool,
     /// True if the wait is short, because nothing announces that a throttled read or job can go on.
     pub polls: bool,
     /// True if sliced work goes on as soon as the node's other tasks have run.
@@ -115,15 +136,22 @@ impl State {
     #[inline]
     pub fn allows(&self, action: Action) -> bool {
         let is_log_idle = self.entries_in_flight == 0;
+        let may_change = self.barrier == Barrier::None;
         match action {
             Action::Resume => self.slice != Slice::None,
+            Action::Lower => {
+                matches!(self.barrier, Barrier::Awaited | Barrier::Over) && self.slice == Slice::None
+            }
+            Action::Raise => self.has_due_barrier && self.slice == Slice::None,
             Action::Index => self.is_indexing && self.may_write() && self.pending_bytes < INDEXING_BYTES_MAX,
-            Action::Jobs => self.has_due_job && self.has_room(),
+            Action::Jobs => self.has_due_job && self.has_room() && may_change,
             // A follower drops its messages.
-            Action::Loans | Action::NewLoans => self.has_room() || !self.is_serving,
+            Action::Loans | Action::NewLoans => self.has_room() && may_change || !self.is_serving,
             Action::Batches | Action::Send => true,
-            Action::Expire => self.is_expiry_overdue && is_log_idle && self.may_execute(),
-            Action::Evict => self.has_maxmemory && is_log_idle && self.has_room() && !self.has_hold,
+            Action::Expire => self.is_expiry_overdue && is_log_idle && self.may_execute() && may_change,
+            Action::Evict => {
+                self.has_maxmemory && is_log_idle && self.has_room() && !self.has_hold && may_change
+            }
             // With one entry in flight at a time, entries grow with the load: batches that arrive meanwhile join the next.
             Action::Propose => {
                 self.has_effects
@@ -157,16 +185,21 @@ impl State {
                 && !has_unproposed
                 && !self.has_hold
                 && !self.is_indexing
+                && !self.allows(Action::Lower)
+                && !self.has_due_barrier
                 && !self.has_due_job
                 && !self.has_throttled_job,
             takes_batches: !self.has_backlog && self.has_room(),
             takes_loads: self.has_room(),
             awaits_commit_delay: self.allows(Action::Propose),
+            awaits_lapse: self.allows(Action::Lower),
             polls: (self.has_throttled || self.has_throttled_job) && self.has_room(),
             only_yields: self.slice == Slice::Ready
                 || self.has_partial_read && self.has_room()
                 || self.allows(Action::Index)
-                || self.allows(Action::Jobs),
+                || self.allows(Action::Jobs)
+                || self.allows(Action::Raise)
+                || self.barrier == Barrier::Over && self.allows(Action::Lower),
         }
     }
 }
@@ -177,15 +210,18 @@ mod tests {
 
     /// Returns every state of a serving leader, with three sizes of its pending entry.
     fn all_states() -> impl Iterator<Item = State> {
-        (0..(1usize << 12) * 27).map(|number| {
+        (0..(1usize << 15) * 27).map(|number| {
             let is_set = |bit: usize| number >> bit & 1 == 1;
-            let choice = |place: u32| (number >> 12) / 3usize.pow(place) % 3;
+            let choice = |place: u32| (number >> 15) / 3usize.pow(place) % 3;
             let pending_bytes = [0, INDEXING_BYTES_MAX, ENTRY_BYTES_MAX][choice(0)];
             State {
                 is_serving: true,
                 must_stop: is_set(0),
                 has_hold: is_set(1),
                 slice: [Slice::None, Slice::Ready, Slice::AwaitsRecords][choice(1)],
+                barrier: [Barrier::None, Barrier::Unnoticed, Barrier::Awaited, Barrier::Over]
+                    [number >> 12 & 3],
+                has_due_barrier: is_set(14),
                 has_backlog: is_set(2) || is_set(3),
                 has_partial_read: is_set(3),
                 has_parked: is_set(4),
@@ -223,6 +259,14 @@ mod tests {
     }
 
     #[test]
+    fn only_the_backlog_can_change_keys_behind_a_barrier() {
+        use Action::*;
+        for state in all_states().filter(|state| state.barrier != Barrier::None) {
+            assert!([Jobs, Loans, NewLoans, Expire, Evict].iter().all(|it| !state.allows(*it)), "{state:?}");
+        }
+    }
+
+    #[test]
     fn a_leader_that_takes_no_batch_waits_for_an_event_that_will_come() {
         for state in all_states().filter(|state| !state.has_room() && !state.must_stop) {
             let rest = state.rest();
@@ -236,7 +280,7 @@ mod tests {
     fn a_lent_evaluator_has_no_work_that_only_its_own_task_would_notice() {
         for state in all_states().filter(|state| state.rest().is_lent) {
             let rest = state.rest();
-            assert!(!rest.awaits_commit_delay && !rest.only_yields && !rest.polls);
+            assert!(!rest.awaits_commit_delay && !rest.only_yields && !rest.polls && !rest.awaits_lapse);
         }
     }
 }

@@ -24,6 +24,8 @@ pub enum Wait {
     Order,
     /// The batch is a read whose stream has too many queued replies, and has no number.
     Stream,
+    /// The batch is a write behind a barrier, and has no number. Or it asks for a barrier, and is numbered by its session.
+    Barrier,
     /// The batch is a run in the wait queue. This and the following kinds are numbered by their sessions.
     Keys,
     /// The batch is a job that is running, or waits to begin.
@@ -35,24 +37,33 @@ pub enum Wait {
 }
 
 impl Wait {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Slice,
         Self::Disk,
         Self::Order,
         Self::Stream,
+        Self::Barrier,
         Self::Keys,
         Self::Job,
         Self::Verdict,
         Self::Write,
     ];
     /// The batches that have not been admitted yet.
-    pub const UNADMITTED: [Self; 3] = [Self::Disk, Self::Order, Self::Stream];
+    pub const UNADMITTED: [Self; 4] = [Self::Disk, Self::Order, Self::Stream, Self::Barrier];
     /// The batches that a long script holds up. A blocked command has no deadline.
-    pub const BEHIND_SCRIPT: [Self; 7] =
-        [Self::Slice, Self::Disk, Self::Order, Self::Stream, Self::Keys, Self::Job, Self::Verdict];
+    pub const BEHIND_SCRIPT: [Self; 8] = [
+        Self::Slice,
+        Self::Disk,
+        Self::Order,
+        Self::Stream,
+        Self::Barrier,
+        Self::Keys,
+        Self::Job,
+        Self::Verdict,
+    ];
     /// The batches that the leader answers by itself as long as it advances. A leg also needs the verdict of its home.
-    pub const AT_LEADER: [Self; 6] =
-        [Self::Slice, Self::Disk, Self::Order, Self::Stream, Self::Keys, Self::Job];
+    pub const AT_LEADER: [Self; 7] =
+        [Self::Slice, Self::Disk, Self::Order, Self::Stream, Self::Barrier, Self::Keys, Self::Job];
 
     /// Returns the name that operators see.
     pub fn name(self) -> &'static str {
@@ -61,6 +72,7 @@ impl Wait {
             Self::Disk => "disk",
             Self::Order => "order",
             Self::Stream => "stream",
+            Self::Barrier => "barrier",
             Self::Keys => "keys",
             Self::Job => "job",
             Self::Verdict => "verdict",
@@ -98,6 +110,8 @@ pub struct Table {
     pub backlog: VecDeque<Incoming>,
     /// The reads that wait for their streams, oldest first. Any batch may pass them, because none is of their connections (ADR 65).
     pub throttled: VecDeque<Incoming>,
+    /// The writes that wait behind a barrier, oldest first.
+    pub barred: VecDeque<Incoming>,
     numbered: BTreeMap<(Wait, u64), Box<Incoming>>,
 }
 
@@ -116,6 +130,21 @@ impl Table {
         self.numbered.remove(&(wait, number)).map(|incoming| *incoming)
     }
 
+    /// Returns the batches that ask for a barrier.
+    pub fn barrier_requests(&self) -> impl Iterator<Item = &Incoming> {
+        let requests =
+            (!self.numbered.is_empty()).then(|| self.numbered.range((Wait::Barrier, 0)..(Wait::Keys, 0)));
+        requests.into_iter().flatten().map(|(_, incoming)| &**incoming)
+    }
+
+    /// Moves the writes behind a barrier to the front of the backlog. Only a partly answered read stays ahead of them.
+    pub fn unbar(&mut self) {
+        let partial = self.backlog.pop_front_if(|incoming| incoming.done > 0);
+        self.barred.append(&mut self.backlog);
+        std::mem::swap(&mut self.barred, &mut self.backlog);
+        partial.into_iter().for_each(|incoming| self.backlog.push_front(incoming));
+    }
+
     /// Moves the reads that need not wait for their streams any longer to the backlog.
     pub fn end_throttling(&mut self) {
         for _ in 0..self.throttled.len() {
@@ -130,6 +159,7 @@ impl Table {
         match wait {
             Wait::Order => Some(&self.backlog),
             Wait::Stream => Some(&self.throttled),
+            Wait::Barrier => Some(&self.barred),
             _ => None,
         }
     }
@@ -145,7 +175,7 @@ impl Table {
     /// Counts the batches. It does not visit the blocked commands, of which an idle group may have many.
     pub fn waits(&self) -> Waits {
         let mut waits = Waits::default();
-        let mut blocked = self.numbered.len() + self.backlog.len() + self.throttled.len();
+        let mut blocked = self.numbered.len() + self.backlog.len() + self.throttled.len() + self.barred.len();
         for wait in Wait::BEHIND_SCRIPT {
             for incoming in self.all(&[wait]) {
                 waits.counts[wait as usize] += 1;
@@ -171,6 +201,7 @@ impl Table {
             let queue = match wait {
                 Wait::Order => std::mem::take(&mut self.backlog),
                 Wait::Stream => std::mem::take(&mut self.throttled),
+                Wait::Barrier => std::mem::take(&mut self.barred),
                 _ => VecDeque::new(),
             };
             for incoming in numbered.map(|(_, incoming)| *incoming).chain(queue) {
@@ -192,7 +223,7 @@ mod tests {
     use super::*;
 
     /// Returns a table with one batch for each kind of wait, and their streams.
-    fn full() -> (Table, [Arc<ReplyQueue>; 8]) {
+    fn full() -> (Table, [Arc<ReplyQueue>; 9]) {
         let mut table = Table::default();
         let sinks = Wait::ALL.map(|wait| {
             let incoming = Incoming::new(Batch::default(), Arc::default());
@@ -229,9 +260,12 @@ mod tests {
         }
         let mut notified = Vec::new();
         table.add_sinks(&Wait::BEHIND_SCRIPT, &mut notified);
-        assert_eq!(notified.len(), 5);
+        assert_eq!(notified.len(), 6);
         table.refuse(&Wait::ALL, 0, 0);
-        assert_eq!((sinks.map(|sink| sink.take().len()), again.take().len()), ([1, 1, 1, 1, 0, 0, 0, 0], 4));
+        assert_eq!(
+            (sinks.map(|sink| sink.take().len()), again.take().len()),
+            ([1, 1, 1, 1, 1, 0, 0, 0, 0], 4)
+        );
     }
 
     #[tokio::test(start_paused = true)]

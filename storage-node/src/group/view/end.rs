@@ -70,6 +70,18 @@ impl View<'_> {
         self.end(result, reply_bytes)
     }
 
+    /// Ends the view of a read, and rolls back the writes that were made only for it to see.
+    pub fn finish_read(
+        mut self,
+        result: Result<Reply, CommandError>,
+    ) -> (Result<Reply, CommandError>, EntrySeq) {
+        let checked = self.check_limits(result.as_ref().ok().map(Reply::weight));
+        self.roll_back_to(self.progress.start);
+        // Only an expired key is a reason to wait for an entry that has no writes.
+        let latest = self.progress.entry_seq - u64::from(self.effects.is_empty() && !self.has_read_expired);
+        (checked.map_err(CommandError::from).and(result), self.discard().min(latest))
+    }
+
     #[inline]
     fn check_limits(&mut self, reply_bytes: Option<usize>) -> Result<(), Rejection> {
         let rules = &self.progress.rules;

@@ -58,6 +58,7 @@ impl Events for View<'_> {
     fn record_expired_read(&mut self) {
         // The job that holds the key may have found it alive, and may extend its life.
         self.miss_held_key();
+        self.has_read_expired = true;
         self.depend_on(self.progress.entry_seq);
     }
 }

@@ -3,14 +3,22 @@
 //! A command may read a held key until its job commits. The key of a part does not tell to which key it belongs, so a command
 //! that has read a held key may write no key at all.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
-use datatypes::{StoreError, key, kv::Visit, record};
+use datatypes::{DatabaseMap, StoreError, key, kv::Visit, record};
 
 use super::View;
 use crate::group::{
     loans::{KeySet, Use},
     store::Span,
 };
+
+/// Returns the hash of the key with this head record.
+fn hash_in(databases: DatabaseMap<'_>, stored: &[u8]) -> Option<u64> {
+    let head = key::parse_head(stored)?;
+    Some(KeySet::hash_of(databases.selected(head.db), head.key))
+}
 
 impl View<'_> {
     #[inline]
@@ -19,8 +27,7 @@ impl View<'_> {
     }
 
     pub(super) fn hash_of_head(&self, stored: &[u8]) -> Option<u64> {
-        let head = key::parse_head(stored)?;
-        Some(KeySet::hash_of(self.overlay.databases(self.state).0.selected(head.db), head.key))
+        hash_in(self.overlay.databases(self.state).0, stored)
     }
 
     /// Returns true if a job keeps the key with this head record from such a use.
@@ -53,19 +60,24 @@ impl View<'_> {
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
         let now_ms = self.overlay.facts.time_ms;
-        let mut expired = Vec::new();
+        let holds = self.overlay.loans.holds().clone();
+        let databases = self.overlay.databases(self.state).0.0.to_vec();
+        let mut held = None;
         self.scan_own(span, &mut |stored, value| {
             let has_expired =
                 || record::peek(value).is_ok_and(|(_, expiry_ms)| expiry_ms.is_some_and(|at| at <= now_ms));
-            if key::parse_head(stored).is_some() && has_expired() {
-                expired.push(Bytes::copy_from_slice(stored));
+            let is_held = |hash| holds.forbid(hash, Use::Write);
+            if key::parse_head(stored).is_some()
+                && has_expired()
+                && hash_in(DatabaseMap(&databases), stored).is_some_and(is_held)
+            {
+                held = Some(Bytes::copy_from_slice(stored));
+                return ControlFlow::Break(());
             }
             visit(stored, value)
         })?;
-        let Some(held) = expired.iter().find(|stored| self.is_held(stored, Use::Write)) else {
-            return Ok(());
-        };
-        self.held_key = Some(self.own_name(held));
+        let Some(held) = held else { return Ok(()) };
+        self.held_key = Some(self.own_name(&held));
         self.miss_held_key();
         Err(StoreError::NotCached)
     }

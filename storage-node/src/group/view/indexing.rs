@@ -114,6 +114,11 @@ impl View<'_> {
         }
     }
 
+    /// Makes the view of a job update the indexes too, which is otherwise left to the evaluator.
+    pub fn look_for_indexes(&mut self) {
+        self.overlay.indexing.may_have_indexes |= self.overlay.job.is_some();
+    }
+
     fn note_stored(&mut self, stored: &[u8]) {
         if is_of_search(stored) {
             self.overlay.indexing.forget(stored);

@@ -108,6 +108,7 @@ pub struct View<'a> {
     sees_only_own: bool,
     /// The last key that the command has read although a job holds it.
     held_key: Option<Bytes>,
+    has_read_expired: bool,
 }
 
 /// The part of a view that lasts while its script is paused, or while the commands of its transaction run. Meanwhile
@@ -207,6 +208,7 @@ impl<'a> View<'a> {
             request: None,
             sees_only_own: false,
             held_key: None,
+            has_read_expired: false,
             state,
             overlay,
             effects,

@@ -214,6 +214,10 @@ impl Pending {
         self.overlay.loans.is_idle()
     }
 
+    pub fn are_loans_due(&self) -> bool {
+        self.overlay.loans.is_due()
+    }
+
     /// Returns true if the suspended script waits for records of other groups.
     pub fn awaits_records(&self) -> bool {
         self.overlay.loans.awaits_records()

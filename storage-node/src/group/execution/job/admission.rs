@@ -133,7 +133,7 @@ impl Execution<'_> {
         if batch.seq > 0 {
             self.make_room();
         }
-        let access = self.pending.loans().checked_access();
+        let access = self.checked_access();
         self.pending.loans().set_access(access);
         let admission = self.admit_keys(&command);
         let has_missed = self.pending.loans().has_missed();

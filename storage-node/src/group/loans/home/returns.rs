@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use commands::wire::{put_bytes, take_bytes};
 use datatypes::{System, key, varint};
-use proto::v1::{LoanName, LoanReturn, loan_message::Body};
+use proto::v1::{LoanName, LoanReturn, OpenReturn, loan_message::Body};
 use tokio::time::Instant;
 use topology::GroupId;
 
@@ -23,11 +23,14 @@ use crate::{
         loans::{
             Directory, Ids, Outbox, Timeouts,
             changes::{ReturnedChanges, ReturnedRecord},
-            handling_time,
+            group_named_by, handling_time,
         },
         store::{Span, effects::EffectsBuilder, memory::Layer, state::GroupState},
     },
 };
+
+/// The most bytes of changes that a read at one instant takes from a home to the lenders.
+const OPEN_BYTES_MAX: usize = 256 << 10;
 
 pub(super) struct StoredReturn {
     lender: GroupId,
@@ -121,14 +124,33 @@ impl Home {
         (loan, loan.or_else(of_slot).and_then(|loan| self.requests[loan].lender))
     }
 
-    /// Adds one return for each lender whose keys have changed to the entry that is about to be sealed, and closes
-    /// their requests.
-    pub fn store_returns(
-        &mut self,
-        effects: &mut EffectsBuilder,
-        (ids, outbox): (&mut Ids, &mut Outbox),
-        now: Instant,
-    ) {
+    /// Returns the stored returns and those of the pending entry, or `None` if they are long or concern all keys of a group.
+    pub fn open_returns(&self) -> Option<Vec<OpenReturn>> {
+        let stored_bytes: usize = self.returns.values().map(|stored| stored.message.changes.len()).sum();
+        if stored_bytes + self.written.bytes() > OPEN_BYTES_MAX {
+            return None;
+        }
+        let open = |lender: GroupId, key: &Bytes, loan: u64, changes: Bytes| {
+            group_named_by(key).is_none().then(|| OpenReturn {
+                lender: lender.0,
+                key: key.clone(),
+                loan,
+                changes,
+            })
+        };
+        let stored = self.returns.values().map(|StoredReturn { lender, message, .. }| {
+            let loan = message.loans.last()?;
+            open(*lender, &loan.key, loan.id, message.changes.clone())
+        });
+        let pending = self.changes_by_lender().into_iter().map(|(lender, (names, changes))| {
+            let name = names.last()?;
+            open(lender, name, self.requests[name].held.as_ref()?.id, changes.encode())
+        });
+        stored.chain(pending).collect()
+    }
+
+    /// Returns the changes of the pending entry for each lender, with the names of their loans.
+    fn changes_by_lender(&self) -> BTreeMap<GroupId, (BTreeSet<Bytes>, ReturnedChanges)> {
         let mut by_lender = BTreeMap::<GroupId, (BTreeSet<Bytes>, ReturnedChanges)>::new();
         let mut changes_of = |written: &[u8], change: &dyn Fn(&mut ReturnedChanges)| {
             let (loan, lender) = self.loan_for(written);
@@ -155,6 +177,18 @@ impl Home {
                 changes.records.push(ReturnedRecord { name, value, number: None });
             }
         }
+        by_lender
+    }
+
+    /// Adds one return for each lender whose keys have changed to the entry that is about to be sealed, and closes
+    /// their requests.
+    pub fn store_returns(
+        &mut self,
+        effects: &mut EffectsBuilder,
+        (ids, outbox): (&mut Ids, &mut Outbox),
+        now: Instant,
+    ) {
+        let by_lender = self.changes_by_lender();
         self.written = Default::default();
         for (lender, (names, changes)) in by_lender {
             names.iter().for_each(|name| self.changed.note(name));
