@@ -5,9 +5,11 @@
 //! - [`clock`]: shifted wall clocks for child processes.
 //! - [`disk`]: small file systems that fill up, fail and lose power.
 //! - [`formats`]: data directories written by earlier builds.
+//! - [`heavy`]: long commands on sets that a counter must match.
 //! - [`history`]: recorded client operations and the linearizability check.
 //! - [`hosts`]: simulated hosts that each run `miraft server`.
 //! - [`http`]: a minimal HTTP client.
+//! - [`instant`]: reads of all keys, which must see one instant.
 //! - [`interpreter`]: Python, Node, PHP and Ruby with their Redis clients.
 //! - [`joiner`]: a meta node that waits to be added.
 //! - [`keys`]: keys that must survive faults.
@@ -35,6 +37,7 @@ pub mod heavy;
 pub mod history;
 pub mod hosts;
 pub mod http;
+pub mod instant;
 pub mod interpreter;
 pub mod joiner;
 pub mod keys;

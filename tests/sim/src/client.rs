@@ -23,6 +23,7 @@ use super::{
 use miraft_tests::{
     chain, heavy,
     history::{History, Operation, Outcome, Pipeline},
+    instant,
     resp::{Value, encode},
 };
 
@@ -54,6 +55,8 @@ const CHAIN_PAUSE: Duration = Duration::from_millis(500);
 /// The members that a long command adds to a set, and the longest pause between two commands on that.
 const HEAVY_MEMBERS: usize = 150;
 const HEAVY_PAUSE_MAX_MS: u64 = 200;
+/// The longest pause of a client that reads all keys.
+const INSTANT_PAUSE_MAX_MS: u64 = 60;
 /// The number of keys written before the faults begin, enough to reach every group.
 const PROBES: usize = 16;
 
@@ -366,6 +369,21 @@ pub async fn send_heavy(id: u32, shared: Rc<Shared>) -> turmoil::Result {
         let replies = client.pipeline(&sets.next(&mut rng)).await;
         sets.check(&replies.unwrap_or_default())?;
         sleep(Duration::from_millis(rng.range(1, HEAVY_PAUSE_MAX_MS))).await;
+    }
+    Ok(())
+}
+
+/// Runs a client that reads all keys, and fails if it sees a state that never was.
+pub async fn read_instants(id: u32, shared: Rc<Shared>) -> turmoil::Result {
+    let mut rng = Rng::new(shared.seed, &format!("instants-{id}-{}", elapsed_ms()));
+    let (mut keys, mut client) = (instant::Client::default(), Client::new(id, shared.clone()));
+    while shared.phase.get() < Phase::Storm {
+        sleep(POLL).await;
+    }
+    while shared.phase.get().has_load() {
+        let replies = client.pipeline(&keys.next(&mut rng)).await;
+        keys.check(&replies.unwrap_or_default())?;
+        sleep(Duration::from_millis(rng.range(1, INSTANT_PAUSE_MAX_MS))).await;
     }
     Ok(())
 }

@@ -25,7 +25,8 @@ use super::{
 
 const CLIENTS: u32 = 6;
 const TWIN_CLIENTS: u32 = 3;
-const HEAVY_CLIENTS: u32 = 2;
+const HEAVY_CLIENTS: usize = 2;
+const INSTANT_CLIENTS: usize = 3;
 /// The number of writes over groups that show that the groups serve.
 const WRITES_WITHOUT_META: usize = 20;
 const FORMING_MS: u64 = 30_000;
@@ -175,8 +176,12 @@ async fn run_beside(
     for id in CLIENTS + 4..CLIENTS + 4 + TWIN_CLIENTS {
         clients.spawn_local(twins::run(id, shared.clone()));
     }
-    for id in 0..HEAVY_CLIENTS {
-        clients.spawn_local(client::send_heavy(CLIENTS + 5 + TWIN_CLIENTS + id, shared.clone()));
+    let mut ids = CLIENTS + 6 + TWIN_CLIENTS..;
+    for id in ids.by_ref().take(HEAVY_CLIENTS) {
+        clients.spawn_local(client::send_heavy(id, shared.clone()));
+    }
+    for id in ids.take(INSTANT_CLIENTS) {
+        clients.spawn_local(client::read_instants(id, shared.clone()));
     }
     while let Some(ended) = clients.join_next().await {
         ended??;

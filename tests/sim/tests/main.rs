@@ -131,6 +131,13 @@ fn bugs_of_jobs_are_caught() {
 }
 
 #[test]
+fn bugs_of_instants_are_caught() {
+    for fault in ["open-barrier", "instant-without-returns"] {
+        is_caught(fault);
+    }
+}
+
+#[test]
 #[ignore = "needs many seeds"]
 fn bugs_of_loans_are_caught() {
     for fault in ["lent-key-is-used", "follower-not-deferred", "return-only-in-memory"] {

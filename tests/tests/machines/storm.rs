@@ -92,7 +92,7 @@ async fn flowing(workload: &Workload) {
     wait::until_true("transactions are acknowledged", TIMEOUT, async || workload.done() >= goal).await;
 }
 
-// covers: R1, R2, D10
+// covers: R1, R2, D10, D12
 #[tokio::test]
 async fn the_guarantees_hold_with_everything_on() {
     let setup = Setup {
@@ -129,6 +129,9 @@ async fn the_guarantees_hold_with_everything_on() {
             faults,
             workload.follow_chain(),
             join_all(ALL.map(|host| workload.send_heavy(host, Rng::new(seed, &format!("heavy {host}"))))),
+            join_all(
+                ALL.map(|host| workload.read_instants(host, Rng::new(seed, &format!("instants {host}"))))
+            ),
             changes::client(workload),
             pipelines::clients(workload, seed),
             search::client(workload, Rng::new(seed, "search")),

@@ -8,7 +8,7 @@ use std::{
 };
 
 use miraft_tests::{
-    chain, heavy,
+    chain, heavy, instant,
     resp::{Connection, Value, encode, run},
     rng::Rng,
 };
@@ -27,6 +27,8 @@ const CHAIN_PAUSE: Duration = Duration::from_secs(1);
 /// The members that a long command adds to a set, and the pause between two commands on that.
 const HEAVY_MEMBERS: usize = 1000;
 const HEAVY_PAUSE: Duration = Duration::from_millis(200);
+/// The pause of a client that reads all keys.
+const INSTANT_PAUSE: Duration = Duration::from_millis(50);
 /// The time to live of the lock and the lease in seconds, which no run reaches.
 const TTL_S: &str = "86400";
 /// The error codes that promise that nothing was executed.
@@ -108,6 +110,22 @@ impl Workload {
             sleep(HEAVY_PAUSE).await;
         }
         assert!(sets.checks > 0, "the sets were never read");
+    }
+
+    /// Reads all keys at `host` until the workload is over. Panics if it sees a state that never was.
+    pub async fn read_instants(&self, host: u8, mut rng: Rng) {
+        let mut keys = instant::Client::default();
+        while !self.is_over.get() {
+            sleep(PAUSE).await;
+            let Ok(mut connection) = connect(host).await else { continue };
+            while !self.is_over.get()
+                && let Ok(replies) = self.progress.pipeline(&mut connection, &keys.next(&mut rng)).await
+            {
+                keys.check(&replies).unwrap();
+                sleep(INSTANT_PAUSE).await;
+            }
+        }
+        assert!(keys.checks > 0, "the keys were never read");
     }
 
     /// Sends the actions that `choose` returns, with true if they are to be a pipeline of scripts.

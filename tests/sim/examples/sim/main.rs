@@ -157,6 +157,8 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
             "early-snapshot" => (Bug::EarlySnapshot, Menu::Mixed),
             "unheld-source" => (Bug::UnheldSource, Menu::Mixed),
             "forgotten-staging" => (Bug::ForgottenStaging, Menu::Mixed),
+            "open-barrier" => (Bug::OpenBarrier, Menu::Mixed),
+            "instant-without-returns" => (Bug::InstantWithoutReturns, Menu::Mixed),
             other => bail!("no fault is called {other}"),
         };
         planted = Planted::new(bug);

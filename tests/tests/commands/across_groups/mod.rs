@@ -5,6 +5,7 @@ mod endless_scripts;
 mod failures;
 mod found_keys;
 mod generated;
+mod instants;
 mod large_values;
 mod long_scripts;
 mod maxmemory;
