@@ -2,6 +2,7 @@
 //! so do long-running native functions.
 
 use std::cell::{Cell, RefCell};
+use std::fmt::Display;
 use std::rc::Rc;
 
 use crate::error::StopReason;
@@ -20,6 +21,14 @@ pub trait Supervisor {
     fn slice_is_over(&self) -> bool {
         false
     }
+
+    /// Returns the bytes by which Lua's memory may grow in the next time slice, if that is less than its limit allows.
+    fn memory_room(&self) -> Option<usize> {
+        None
+    }
+
+    /// Learns that an allocation has failed, even if the script catches the error.
+    fn note_lack_of_memory(&self) {}
 
     /// Returns the value of `os.clock`: seconds since an arbitrary moment.
     fn seconds(&self) -> f64 {
@@ -89,6 +98,16 @@ impl Interrupter {
     /// Records that the server has refused a step of the script with the error `text`.
     pub fn note_refusal(&self, text: impl Into<Vec<u8>>) {
         self.refusal.set(self.refusal.take().or_else(|| Some(text.into())));
+    }
+
+    /// Records that an allocation has failed, which is a refusal with the error `text`.
+    pub fn note_lack_of_memory(&self, text: impl Display) {
+        self.note_refusal(format!("ERR {text}"));
+        self.supervisor.borrow().iter().for_each(|supervisor| supervisor.note_lack_of_memory());
+    }
+
+    pub fn memory_room(&self) -> Option<usize> {
+        self.supervisor.borrow().as_ref()?.memory_room()
     }
 
     pub fn take_refusal(&self) -> Option<Vec<u8>> {

@@ -110,6 +110,7 @@ const UNLIMITED_BYTES_MAX: usize = 16 << 10;
 pub struct Vm {
     lua: Lua,
     state: Rc<RunState>,
+    memory_bytes: usize,
     collector: Collector,
     compiler: CompilerMemory,
     /// The prelude's `run` function, which calls a function and returns a success flag and its result.
@@ -172,6 +173,18 @@ impl Vm {
         let limit = self.lua.set_memory_limit(0)?;
         let result = work();
         self.lua.set_memory_limit(limit)?;
+        result
+    }
+
+    /// Lowers the memory limit for `work` to the room that the supervisor gives.
+    fn within_room<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        let Some(room) = self.state.interrupter.memory_room() else { return work() };
+        self.lua.set_memory_limit(self.memory_bytes.min(self.used_bytes() + room))?;
+        let result = work();
+        self.lua.set_memory_limit(self.memory_bytes)?;
+        if let Err(mlua::Error::MemoryError(_)) = result {
+            self.state.interrupter.note_lack_of_memory(dialect::NO_MEMORY);
+        }
         result
     }
 
@@ -247,7 +260,9 @@ impl Vm {
                 stack.pop(2);
             }
         };
-        match self.with_host(host, coroutine.settings, || stack::protected(&self.lua, &thread, run)) {
+        let resume =
+            || self.with_host(host, coroutine.settings, || stack::protected(&self.lua, &thread, run));
+        match self.within_room(resume) {
             Ok(_) if !has_ended => {
                 coroutine.thread = Some(thread);
                 Ok(None)
@@ -282,7 +297,7 @@ impl Vm {
         };
         if !done && !value.is_table() {
             // The prelude's error handler returns a table, unless it has run out of memory or stack itself.
-            self.state.interrupter.note_refusal(format!("ERR {}", dialect::NO_MEMORY));
+            self.state.interrupter.note_lack_of_memory(dialect::NO_MEMORY);
         }
         Ok(if done { Ok(Reply::Null) } else { Err(value) })
     }
@@ -385,6 +400,7 @@ impl<'a> Builder<'a> {
             lua: self.lua.clone(),
             state: Rc::clone(self.state),
             compiler: self.limits.compiler,
+            memory_bytes: self.limits.memory_bytes,
             collector: Collector::new(self.limits.memory_bytes),
             environment,
             loading,
@@ -492,7 +508,7 @@ fn compile_function(
         if let Err(error @ (CompileError::NoMemory | CompileError::Luau(mlua::Error::MemoryError(_)))) =
             &compiled
         {
-            state.interrupter.note_refusal(format!("ERR {error}"));
+            state.interrupter.note_lack_of_memory(error);
         }
         Ok(match compiled {
             Ok(function) => (Value::Function(function), Value::Nil),
@@ -530,7 +546,7 @@ fn note_lack_of_memory(state: &RunState, failure: &Value) {
         _ => false,
     };
     if lacks_memory {
-        state.interrupter.note_refusal(format!("ERR {}", dialect::NO_MEMORY));
+        state.interrupter.note_lack_of_memory(dialect::NO_MEMORY);
     }
 }
 

@@ -24,6 +24,7 @@ const LIMITS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_
 const LIMIT_FACTOR: u32 = 3;
 /// The time beyond twice that limit after which a leader that raises no barrier counts as out of reach.
 const SILENCE: Duration = Duration::from_millis(250);
+const DOUBLINGS_MAX: u32 = 4;
 const RETRY_DELAYS: DelayRange = DelayRange { first_ms: 1, max_ms: 20 };
 /// The interval at which a long read checks whether its client or its leader has gone.
 const CHECKED_EVERY: Duration = Duration::from_millis(100);
@@ -48,6 +49,8 @@ struct Findings {
     further: BTreeSet<GroupId>,
     /// The groups that have had changes on their way to others.
     draining: BTreeSet<GroupId>,
+    /// The number of times that a leader has been silent. It may only be slow, so each doubles the wait.
+    silences: u32,
 }
 
 /// One attempt. Dropping it releases the groups that have not answered their reads.
@@ -120,7 +123,7 @@ impl Attempt<'_> {
         let takes_part =
             |id: &GroupId| state.groups[id].slots.intersects(read.slots) || findings.further.contains(id);
         let groups = BTreeSet::from_iter(state.groups.keys().copied().filter(takes_part));
-        let raised = self.raise_all(&groups, &findings.draining).await?;
+        let raised = self.raise_all(&groups, findings).await?;
 
         let draining = Vec::from_iter(raised.iter().filter(|it| it.barrier.is_draining).map(|it| it.group));
         let homes = raised.iter().flat_map(|it| &it.barrier.homes).map(|home| GroupId(*home));
@@ -146,17 +149,19 @@ impl Attempt<'_> {
     async fn raise_all(
         &self,
         groups: &BTreeSet<GroupId>,
-        draining: &BTreeSet<GroupId>,
+        findings: &mut Findings,
     ) -> Result<Vec<Raised>, Void> {
         let driver = self.driver;
         let limit = driver.barrier_limit.get().clamp(LIMITS.0, LIMITS.1);
         let (time_ms, limit_ms) = (driver.env.clock.now_ms(), limit.as_millis() as u64);
         let raise = |&group: &GroupId| {
-            let drains = draining.contains(&group);
+            let drains = findings.draining.contains(&group);
             self.raise(group, InstantStep { time_ms, limit_ms, drains, ..step(Kind::Raise) })
         };
         let begun = Instant::now();
-        let raised = timeout(SILENCE + 2 * limit, try_join_all(groups.iter().map(raise))).await;
+        let silence = SILENCE * (1 << findings.silences.min(DOUBLINGS_MAX));
+        let raised = timeout(silence + 2 * limit, try_join_all(groups.iter().map(raise))).await;
+        findings.silences += u32::from(raised.is_err());
         driver.misses_leader.set(!matches!(raised, Ok(Ok(_))));
         let raised = raised.map_err(|_| Void::Blocked)??;
         // One slow attempt does not lengthen the wait that the next stall of this proxy may cause.

@@ -165,15 +165,22 @@ impl Searcher {
         limit: Duration,
     ) -> Result<(Vec<PartialResult>, usize), Reply> {
         let mut basis = if self.backend.groups().len() > 1 { Basis::Unknown } else { Basis::Own };
+        let instants = self.instants.as_ref().filter(|_| !DESCRIBING.contains(&id));
         let mut pause = PAUSES.0;
+        // A search that waits for an index raises no barriers meanwhile.
+        let mut is_waiting = false;
         loop {
             let bytes = Cell::new(0);
             let wrapped = wrap_inquiry(id, &basis, args);
-            let answers = match self.instants.as_ref().filter(|_| !DESCRIBING.contains(&id)) {
+            let answers = match instants.filter(|_| !is_waiting) {
                 Some(instants) => self.ask_at_instant(instants, &wrapped, limit, &bytes).await?,
                 None => self.ask_groups(&wrapped, limit, &bytes).await?,
             };
             let stale = match Round::from_iter(answers) {
+                Round::Done(_) | Round::Again(_) if is_waiting => {
+                    is_waiting = false;
+                    continue;
+                }
                 Round::Done(partials)
                     if partials.iter().all(|partial| partial.index == partials[0].index) =>
                 {
@@ -190,6 +197,7 @@ impl Searcher {
             if self.begun.elapsed() >= limit.max(self.default_limit) {
                 return Err(if stale == 0 { Error::Unreadable } else { Error::building(stale) }.into());
             }
+            is_waiting = instants.is_some() && stale > 0;
             sleep(pause).await;
             self.attempted_at.set(Instant::now());
             pause = (pause * 3 / 2).min(PAUSES.1);

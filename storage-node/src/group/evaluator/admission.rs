@@ -67,10 +67,14 @@ impl Evaluator {
         }
         let session = incoming.batch.session;
         let seq = incoming.batch.seq;
+        if incoming.batch.instant.is_some() {
+            // Such a step sees lent keys, and so must not write.
+            return match seq {
+                0 => self.take_instant_step(state, incoming),
+                _ => incoming.refuse(self.as_leader(Refusal::OutOfOrder), 0, 0),
+            };
+        }
         if seq == 0 {
-            if incoming.batch.instant.is_some() {
-                return self.take_instant_step(state, incoming);
-            }
             if self.answer_for_job(&incoming) || self.postpones_kill(&incoming) {
                 return;
             }

@@ -80,7 +80,20 @@ impl Evaluator {
         self.barriers.is_closed() && !self.shared.settings.planted.has(Bug::OpenBarrier)
     }
 
-    pub(super) fn lower_barriers(&mut self) {
+    /// Answers the requests for lent records, which change nothing. A home whose script waits for them cannot raise its barrier.
+    async fn answer_homes(&mut self) {
+        let reads = self.shared.mailbox.take_reads();
+        if !reads.is_empty() && self.has_joined() && self.leads_now().await {
+            let shared = self.shared.clone();
+            let state = shared.state.lock();
+            reads.into_iter().for_each(|read| self.receive(&state, read));
+        }
+    }
+
+    pub(super) async fn lower_barriers(&mut self) {
+        if self.barrier() == Barrier::Awaited {
+            self.answer_homes().await;
+        }
         self.barriers.lapse(Instant::now());
         if self.barriers.are_over(self.pending.is_empty()) {
             let has_missed_tick = self.barriers.has_missed_tick;
@@ -134,6 +147,8 @@ impl Evaluator {
             Some(Kind::Raise) => return self.table.put(Wait::Barrier, session, incoming),
             Some(Kind::Read) => match self.barriers.remove(session) {
                 Some(age) => self.read_at_instant(state, incoming, age),
+                // A job that must begin again has met keys that are not at hand.
+                None if incoming.batch.is_job => end_with(&incoming, &Outcome::Deferred),
                 None => end_with(&incoming, &Outcome::Cancelled),
             },
             Some(Kind::Release) | None => {

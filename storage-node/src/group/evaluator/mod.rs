@@ -320,7 +320,7 @@ impl Evaluator {
         while let Some(action) = self.state().next(last) {
             match action {
                 Action::Resume => self.resume().await,
-                Action::Lower => self.lower_barriers(),
+                Action::Lower => self.lower_barriers().await,
                 Action::Raise => self.raise_barriers(),
                 Action::Index => self.index(),
                 Action::Jobs => self.advance_jobs(),

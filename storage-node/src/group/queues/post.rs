@@ -67,6 +67,15 @@ impl Mailbox {
         queued.extract_if(.., |message| has_records(message)).filter_map(records).collect()
     }
 
+    /// Takes the requests for records, and leaves the other messages.
+    pub fn take_reads(&self) -> Vec<LoanMessage> {
+        let mut queued = self.queued.lock();
+        let reads =
+            Vec::from_iter(queued.extract_if(.., |message| matches!(message.body, Some(Body::Read(_)))));
+        self.others.set(self.others.bytes().saturating_sub(reads.iter().map(LoanMessage::encoded_len).sum()));
+        reads
+    }
+
     /// Takes all messages, and returns them with their size in bytes.
     pub fn take(&self) -> (Vec<LoanMessage>, usize) {
         let mut queued = self.queued.lock();

@@ -1,7 +1,7 @@
 //! The barriers behind which a leader's writes wait while reads take one instant on all groups (docs/internals/instants.md).
 //!
 //! Invariants:
-//! - From the raising of a barrier until its removal, the leader changes no key.
+//! - From the raising of a barrier until its removal, the leader changes nothing that a read of all keys can see.
 //! - While work waits, only a read that is older than one with a barrier gets another. So that work does not starve, and reads
 //!   wait only for older ones, which rules out a deadlock between groups.
 

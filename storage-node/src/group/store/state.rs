@@ -51,6 +51,8 @@ const CACHED_ONE_IN: u32 = 16;
 const SEALED_MAX: usize = 8;
 /// The most points of a delta that are merged into the last sealed layer, once no snapshot shares that.
 const MERGED_POINTS_MAX: usize = 4096;
+/// The most points that the deletion of a range may have to sort. A delta with more is sealed, and the next flush leaves them out.
+const SORTED_POINTS_MAX: usize = if cfg!(test) { 16 } else { 8192 };
 
 /// The applied record: the last applied log id and the group's metadata as of that entry. It is stored in the
 /// same RocksDB batch as the data.
@@ -173,9 +175,7 @@ impl GroupState {
     /// Returns the state as it is now, for another thread. It has no sessions, and its cost does not depend on the data.
     pub fn snapshot(&mut self) -> Self {
         self.unseal();
-        if !self.delta.is_empty() {
-            self.sealed.push(Arc::new(std::mem::take(&mut self.delta)));
-        }
+        self.seal();
         // A flush may reach RocksDB before or after this, because its layers hide all that it writes.
         self.sharing(self.db.snapshot())
     }
@@ -213,11 +213,20 @@ impl GroupState {
         self.delta.set(key, value.into(), ());
     }
 
+    fn seal(&mut self) {
+        if !self.delta.is_empty() {
+            self.sealed.push(Arc::new(std::mem::take(&mut self.delta)));
+        }
+    }
+
     /// Makes the last sealed layer the delta again if no snapshot shares it any more, and that is cheap.
     #[inline]
     fn unseal(&mut self) {
         while self.delta.len() <= MERGED_POINTS_MAX
-            && let Some(last) = self.sealed.pop_if(|last| Arc::get_mut(last).is_some())
+            && let points_max =
+                if self.delta.cleared().next().is_some() { SORTED_POINTS_MAX } else { usize::MAX }
+            && let Some(last) =
+                self.sealed.pop_if(|last| last.len() <= points_max && Arc::get_mut(last).is_some())
         {
             let later = std::mem::replace(&mut self.delta, Arc::unwrap_or_clone(last));
             self.delta.absorb(later);
@@ -440,7 +449,7 @@ impl GroupState {
         self.unseal();
         self.prefetch_written(effects.ops().flatten());
         let mut patched = HashMap::new();
-        let mut has_ops = false;
+        let (mut has_ops, mut must_seal) = (false, false);
         for op in effects.ops() {
             has_ops = true;
             match op.map_err(malformed)? {
@@ -456,8 +465,13 @@ impl GroupState {
                         .inspect_err(|error| self.damage.set(error))?;
                     patched.insert(key, Some(after));
                 }
-                Op::Put(..) | Op::Delete(_) | Op::DeleteRange(..) => {}
+                Op::DeleteRange(from, to) => must_seal |= self.delta.unsorted(from, to) > SORTED_POINTS_MAX,
+                Op::Put(..) | Op::Delete(_) => {}
             }
+        }
+        if must_seal {
+            self.seal();
+            patched.keys().try_for_each(|key| self.load_into_delta(key).map(drop))?;
         }
         // The whole entry is valid, so nothing below can fail and leave it half applied.
         self.applied.log_id = Some(log_id);

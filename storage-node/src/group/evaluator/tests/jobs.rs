@@ -118,6 +118,29 @@ async fn a_long_command_changes_nothing_and_keeps_its_followers_back() {
 }
 
 #[tokio::test]
+async fn a_script_that_allocates_much_in_one_step_is_long_even_if_it_catches_errors() {
+    let leader = Leader::for_jobs(Planted::default()).await;
+    for (session, text) in (2..).zip(["string.rep('x', 5e7)", "select(2, pcall(string.rep, 'x', 5e7))"]) {
+        let script = format!("return #{text}");
+        let eval: Command<'_> = (Id::EvalRo, 0, &[&script, "0"]);
+        assert_eq!(leader.outcome(run(0, 0, &[eval])).await, encoding_of(&Outcome::Long));
+        assert_eq!(leader.outcome(job(session, 0, eval)).await, ":50000000\r\n");
+    }
+}
+
+#[tokio::test]
+async fn a_patch_applies_in_the_entry_whose_deletion_of_a_range_seals_the_delta() {
+    let leader = Leader::for_jobs(Planted::default()).await;
+    let value = "x".repeat(2000);
+    leader.write(2, Id::Set, &["{big}text", &value]).await;
+    let commands = [(Id::Append, 0, &["{big}text", "more"][..]), (Id::Del, 0, &["big"])];
+    assert_eq!(text(reply(&leader.send(3, 1, &commands)).await), ":2004\r\n");
+    let leader = leader.restart_and_serve().await;
+    assert_eq!(leader.read(Id::Getrange, &["{big}text", "1999", "-1"]).await, "$5\r\nxmore\r\n");
+    assert_eq!(leader.read(Id::Scard, &["big"]).await, ":0\r\n");
+}
+
+#[tokio::test]
 async fn a_job_keeps_only_the_writers_of_its_keys_waiting() {
     let leader = Leader::for_jobs(Planted::default()).await;
     let before = leader.key_records();

@@ -23,6 +23,9 @@ const OVERDUE_MAX: Duration = Duration::from_millis(1500);
 /// alone is not enough, because one long command may have used it.
 const OVERDUE_CHECKS_MIN: u32 = 64;
 
+/// The bytes that Lua may allocate for a short script. One step, which nothing interrupts, could otherwise fill a gigabyte.
+const SHORT_MEMORY_BYTES: usize = 8 << 20;
+
 thread_local! {
     /// The real time of all slices on this thread after which their scripts have gone on.
     static ALL_SLICES: Cell<Duration> = const { Cell::new(Duration::ZERO) };
@@ -47,6 +50,7 @@ pub struct Deadline {
     killed: Cell<bool>,
     /// True if the script stops when it proves to be long.
     is_short: Cell<bool>,
+    has_lacked_memory: Cell<bool>,
     /// The job that runs the script, which then never yields.
     job: Option<Arc<Link>>,
 }
@@ -54,7 +58,7 @@ pub struct Deadline {
 impl Deadline {
     pub fn new(limit: Duration, job: Option<Arc<Link>>) -> Rc<Self> {
         let now = Instant::now();
-        let (used, reading, overdue, killed, is_short) = Default::default();
+        let (used, reading, overdue, killed, is_short, has_lacked_memory) = Default::default();
         let slice_begun = Cell::new(now);
         let checked_at = Cell::new(now);
         Rc::new(Self {
@@ -68,6 +72,7 @@ impl Deadline {
             overdue,
             killed,
             is_short,
+            has_lacked_memory,
             job,
         })
     }
@@ -78,7 +83,12 @@ impl Deadline {
 
     /// Returns true if the script must stop, and run again as a job.
     pub fn is_long(&self) -> bool {
-        self.is_short.get() && self.used.get() >= SHORT_MAX && !self.is_killed()
+        self.is_short.get() && self.used.get() >= SHORT_MAX && !self.is_killed() || self.needs_more_memory()
+    }
+
+    /// Returns true if the script has exceeded the memory of a short one, so that even its result is void.
+    pub fn needs_more_memory(&self) -> bool {
+        self.is_short.get() && self.has_lacked_memory.get()
     }
 
     /// Starts a further time slice.
@@ -160,6 +170,14 @@ impl Supervisor for Deadline {
 
     fn slice_is_over(&self) -> bool {
         self.job.is_none() && self.checked_at.get() - self.slice_begun.get() >= SLICE
+    }
+
+    fn memory_room(&self) -> Option<usize> {
+        self.is_short.get().then_some(SHORT_MEMORY_BYTES)
+    }
+
+    fn note_lack_of_memory(&self) {
+        self.has_lacked_memory.set(true);
     }
 
     fn seconds(&self) -> f64 {

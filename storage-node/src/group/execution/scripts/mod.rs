@@ -402,7 +402,8 @@ impl ActiveScript {
         }
         let mut result = self.run_lua(env, &mut view, reads);
         job.into_iter().for_each(|job| *job.script.lock() = None);
-        if self.lua.deadline.is_long() && matches!(result, Some(Err(ScriptError::Stopped(_)))) {
+        let is_stopped = matches!(result, Some(Err(ScriptError::Stopped(_))));
+        if self.lua.deadline.is_long() && is_stopped || self.lua.deadline.needs_more_memory() {
             view.meter().stop(Stop::Long);
         }
         if result.is_none() && !is_scouted && view.is_void() {
