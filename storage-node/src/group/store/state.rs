@@ -114,6 +114,8 @@ pub struct GroupState {
     delta: Layer<()>,
     /// The earlier changes since the last flush began, oldest first. Snapshots may share them.
     sealed: Vec<Arc<Layer<()>>>,
+    /// True if a layer was sealed for the deletion of a range.
+    has_sealed_garbage: bool,
     /// The flushed layers that snapshots may still keep in memory, each with its bytes.
     pinned: Vec<(Weak<Layer<()>>, usize)>,
     /// The job that writes the previous delta to RocksDB. It is running, or has failed and will be retried.
@@ -153,6 +155,7 @@ impl GroupState {
             db,
             delta,
             sealed,
+            has_sealed_garbage: false,
             pinned,
             frozen,
             records: None,
@@ -191,6 +194,7 @@ impl GroupState {
             db,
             delta: Layer::default(),
             sealed: flushing.chain(&self.sealed).cloned().collect(),
+            has_sealed_garbage: false,
             pinned: Vec::new(),
             frozen: None,
             records: None,
@@ -471,6 +475,7 @@ impl GroupState {
         }
         if must_seal {
             self.seal();
+            self.has_sealed_garbage = true;
             patched.keys().try_for_each(|key| self.load_into_delta(key).map(drop))?;
         }
         // The whole entry is valid, so nothing below can fail and leave it half applied.
@@ -604,7 +609,7 @@ impl GroupState {
     /// memory.
     pub fn wants_flush(&self, bytes: usize) -> bool {
         let is_large = self.delta_bytes() >= bytes || self.delta.table_len_max() >= TABLE_KEYS;
-        !self.is_flushing() && (is_large || self.sealed.len() >= SEALED_MAX)
+        !self.is_flushing() && (is_large || self.sealed.len() >= SEALED_MAX || self.has_sealed_garbage)
     }
 
     /// Returns true if the delta has reached twice its share of `bytes`, so that applying must wait for a
@@ -638,6 +643,7 @@ impl GroupState {
         // The next delta is likely to get as many keys.
         let next = self.delta.successor();
         let mut layers = std::mem::take(&mut self.sealed);
+        self.has_sealed_garbage = false;
         layers.push(Arc::new(std::mem::replace(&mut self.delta, next)));
         let db = self.db.clone();
         let records = self.records.clone();

@@ -39,6 +39,8 @@ const FEW_KEYS: usize = if cfg!(test) { 2 } else { 32 };
 /// its element, and expiry has no memory limit.
 const FEW_KEYS_BYTES: usize = 64 << 10;
 const FEW_KEYS_ENTRY_BYTES: usize = 4 << 20;
+/// The most keys of the delta that are sorted to find such keys.
+const FEW_KEYS_SORTED_MAX: usize = 16 << 10;
 /// The most bytes of values that one command, or one round of expiry, reads to find such keys.
 pub(super) const DELETED_BYTES_MAX: usize = 32 << 20;
 
@@ -109,9 +111,11 @@ impl View<'_> {
     }
 
     /// Deletes the keys of a range one by one, and returns true, if they are few and short. A deleted range would make every
-    /// replica sort its delta, and slow down RocksDB's reads until it is compacted.
+    /// replica sort or flush its delta, and slow down RocksDB's reads until it is compacted.
     pub(super) fn delete_if_few(&mut self, from: &[u8], to: &[u8]) -> bool {
-        if self.deleted_bytes > DELETED_BYTES_MAX {
+        if self.deleted_bytes > DELETED_BYTES_MAX
+            || self.state.unsorted(Span::forward(from, to)) > FEW_KEYS_SORTED_MAX
+        {
             return false;
         }
         let bytes_max = FEW_KEYS_ENTRY_BYTES.saturating_sub(self.effects.len()).min(FEW_KEYS_BYTES);
