@@ -8,6 +8,7 @@ import statistics
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from clusters import SECONDS, SET, Cluster, cluster, lone_sets, p99
@@ -17,6 +18,9 @@ from servers import TIMEOUT_S, encode, print_header, print_row, wait_until
 GATHERING_S = 20
 TRANSFER = "redis.call('DECR',KEYS[1])return(redis.call('INCR',KEYS[2]))"
 TRANSFERS_PER_S = 200
+HASH_TRANSFER = "redis.call('HINCRBY',KEYS[1],'n',-1)return(redis.call('HINCRBY',KEYS[2],'n',1))"
+ACCOUNTS = 100
+SEARCHES_PER_S = 100
 RATES = Path(__file__).absolute().parents[1] / "clients/rates"
 JOBS = 1000
 
@@ -109,6 +113,38 @@ def measure_across(args: argparse.Namespace) -> None:
         beside_tagged(args, three, "transfers/s among 10 keys ÷ tagged, gathered", transfers(10))
     pairs = [p99_without_home(args) for _ in range(args.rounds)]
     print_pairs("p99 ms of SET while a key is lent to a dead group ÷ before", pairs, 1)
+
+
+def sums_until(three: Cluster, promise: str, end: float) -> list[str]:
+    """Returns the sums of all accounts that a steady stream of aggregations finds."""
+    client, sums = three.bench.connect(three.servers[0]), list[str]()
+    client.run("CLIENT", "ACROSS-GROUPS", promise)
+    begun = time.monotonic()
+    while (now := time.monotonic()) < end:
+        time.sleep(max(0, begun + len(sums) / SEARCHES_PER_S - now))
+        client.run("FT.AGGREGATE", "accounts", "*", "GROUPBY", 0, "REDUCE", "SUM", 1, "@n")
+        *_, total = (client.read() for _ in range(4))
+        sums.append((total or b"").decode())
+    return sums
+
+
+def measure_instants(args: argparse.Namespace) -> None:
+    print_header("transfers/s on three groups", "beside aggregations", "alone", "ratio")
+    with cluster(args, 3, meta_groups=3, meta_gather="false") as three, ThreadPoolExecutor() as pool:
+        client = three.bench.connect(three.servers[0])
+        client.run("FT.CREATE", "accounts", "PREFIX", 1, "account:", "SCHEMA", "n", "NUMERIC", "SORTABLE")
+        client.run("HSET", "account:first", "n", 0)
+        load = f"-r {ACCOUNTS} EVAL {HASH_TRANSFER} 2 account:__rand_int__ account:__rand_int__"
+        for promise in ("strict", "fast"):
+            pairs, sums = [], []
+            for _ in range(args.rounds):
+                reader = pool.submit(sums_until, three, promise, time.monotonic() + SECONDS + 1)
+                beside = rate(three, load)
+                found = reader.result()
+                sums += found
+                pairs.append((beside - len(found) / (SECONDS + 1), rate(three, load)))
+            per_s, torn = len(sums) / args.rounds / (SECONDS + 1), sum(total != "0" for total in sums)
+            print_pairs(f"{promise}: {per_s:.0f} a second, {torn} of {len(sums)} sums wrong", pairs)
 
 
 def job_rate(three: Cluster, command: list[str]) -> float:

@@ -15,6 +15,7 @@ These parts take minutes each, and run only if --only names them:
 
 workers  one server with four groups, on one thread and on two
 across   commands with keys in three groups, beside the same commands with a hash tag
+instants transfers beside 100 aggregations a second, beside transfers alone
 jobs     Celery, rq and BullMQ without hash tags on three groups, beside one group
 moves    a split of three servers, beside a restore and beside a lone client
 idle     the cost of each idle replica
@@ -32,7 +33,7 @@ import time
 from functools import partial
 from pathlib import Path
 
-from across import measure_across, measure_jobs
+from across import measure_across, measure_instants, measure_jobs
 from bulk import measure_large, measure_order
 from clusters import SECONDS, SET, Cluster, cluster, lone_sets, medians, p99
 from distant import measure_distant
@@ -122,7 +123,7 @@ def main() -> None:
     usual = {"single": measure_single, "servers": measure_servers, "large": measure_large, "order": measure_order}
     usual |= {"distant": measure_distant}
     parts = usual | {"workers": measure_workers, "across": measure_across, "jobs": measure_jobs}
-    parts |= {"moves": measure_moves, "idle": measure_idle}
+    parts |= {"instants": measure_instants, "moves": measure_moves, "idle": measure_idle}
     parser = argument_parser(__doc__)
     parser.add_argument("--only", default=",".join(usual), help="the measurements to make")
     parser.add_argument("--rows", type=re.compile, default="", help="a pattern for the rows of `servers` and `large`")
