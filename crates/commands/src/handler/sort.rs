@@ -123,7 +123,7 @@ fn chosen(
     // anyway.
     let forced = options.keeps_order() && (options.store.is_some() || cx.in_script);
     if !options.keeps_order() || forced {
-        elements = order::sort(kv, elements, options, forced, cx)?;
+        elements = order::sort(kv, (elements, window.end as usize), options, forced, cx)?;
     }
     let skipped = window.start as usize;
     let taken = (window.end - window.start) as usize;

@@ -6,54 +6,51 @@ use bytes::Bytes;
 use datatypes::ReadView;
 
 use super::options::Options;
-use super::pattern::Pattern;
 use crate::error::SortError;
 use crate::{CommandError, Cx};
 
-/// Sorts the elements by their weights. If `forced` is true, sorts them lexicographically and ignores BY.
+/// Returns the `first` elements in the order of their weights. If `forced` is true, sorts them lexicographically and ignores BY.
 pub fn sort(
     kv: &mut dyn ReadView,
-    elements: Vec<Bytes>,
+    (elements, first): (Vec<Bytes>, usize),
     options: &Options<'_>,
     forced: bool,
     cx: &Cx,
 ) -> Result<Vec<Bytes>, CommandError> {
-    let by = options.by.filter(|_| !forced);
-    if options.alpha || forced {
-        let texts = weigh(kv, elements, by, cx, Ok)?;
-        // An element whose weight key is missing sorts before all others.
-        return Ok(arrange(texts, options.descending, Ord::cmp));
-    }
-    let number = |text: Bytes| (options.parse_weight)(&text).ok_or(CommandError::Sort(SortError::NotNumbers));
-    let numbers = weigh(kv, elements, by, cx, |text| text.map_or(Ok(0.0), number))?;
+    let number = |text: &[u8]| (options.parse_weight)(text).ok_or(CommandError::Sort(SortError::NotNumbers));
     // Elements of equal weight are ordered lexicographically.
-    Ok(arrange(numbers, options.descending, |(a, left), (b, right)| {
+    let by_number = |(a, left): &(f64, Bytes), (b, right): &(f64, Bytes)| {
         a.partial_cmp(b).unwrap_or(Ordering::Equal).then_with(|| left.cmp(right))
-    }))
+    };
+    let choice = (first, options.descending);
+    match (options.by.filter(|_| !forced), options.alpha || forced) {
+        (None, true) => arrange(elements, |_| Ok(()), choice, Ord::cmp),
+        (None, false) => arrange(elements, |element| number(element), choice, by_number),
+        // An element whose weight key is missing sorts before all others.
+        (Some(by), true) => arrange(elements, |element| by.lookup(kv, element, cx), choice, Ord::cmp),
+        (Some(by), false) => {
+            let weigh = |element: &Bytes| by.lookup(kv, element, cx)?.map_or(Ok(0.0), |text| number(&text));
+            arrange(elements, weigh, choice, by_number)
+        }
+    }
 }
 
-/// Looks up each element's weight, which may be missing, converts it with `read`, and returns (weight,
-/// element) pairs.
-fn weigh<W>(
-    kv: &mut dyn ReadView,
+/// Returns the `first` elements in the order of `compare`, for which only identical elements are equal.
+fn arrange<W>(
     elements: Vec<Bytes>,
-    by: Option<Pattern<'_>>,
-    cx: &Cx,
-    read: impl Fn(Option<Bytes>) -> Result<W, CommandError>,
-) -> Result<Vec<(W, Bytes)>, CommandError> {
+    mut weigh: impl FnMut(&Bytes) -> Result<W, CommandError>,
+    (first, descending): (usize, bool),
+    compare: impl Fn(&(W, Bytes), &(W, Bytes)) -> Ordering,
+) -> Result<Vec<Bytes>, CommandError> {
+    let compare = |a: &(W, Bytes), b: &(W, Bytes)| if descending { compare(b, a) } else { compare(a, b) };
     let mut weighed = Vec::with_capacity(elements.len());
     for element in elements {
-        let weight = by.unwrap_or(Pattern::Element).lookup(kv, &element, cx)?;
-        weighed.push((read(weight)?, element));
+        weighed.push((weigh(&element)?, element));
     }
-    Ok(weighed)
-}
-
-fn arrange<W>(
-    mut weighed: Vec<(W, Bytes)>,
-    descending: bool,
-    compare: impl Fn(&(W, Bytes), &(W, Bytes)) -> Ordering,
-) -> Vec<Bytes> {
-    weighed.sort_by(|a, b| if descending { compare(b, a) } else { compare(a, b) });
-    weighed.into_iter().map(|(_, element)| element).collect()
+    if first < weighed.len() {
+        weighed.select_nth_unstable_by(first, compare);
+        weighed.truncate(first);
+    }
+    weighed.sort_unstable_by(compare);
+    Ok(weighed.into_iter().map(|(_, element)| element).collect())
 }
