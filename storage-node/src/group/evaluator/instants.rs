@@ -48,7 +48,7 @@ pub(super) async fn lapse(at: Option<Instant>) {
 impl Evaluator {
     #[inline]
     pub(super) fn barrier(&self) -> Barrier {
-        match self.barriers.is_closed() {
+        match self.bars_writes() {
             false => Barrier::None,
             true if self.barriers.are_over(self.pending.is_empty()) => Barrier::Over,
             true if self.has_barred_work() => Barrier::Awaited,

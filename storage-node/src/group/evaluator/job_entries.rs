@@ -21,7 +21,7 @@ use crate::group::{
         records::{self, Kind},
     },
     loans::KeySet,
-    queues::{Incoming, Mode},
+    queues::{Incoming, LongCommand, Mode},
     schedule::Wait,
     store::state::GroupState,
     view::Cause,
@@ -199,6 +199,9 @@ impl Evaluator {
     fn answer_job(&mut self, state: &GroupState, incoming: Incoming, executed: Executed) {
         if incoming.batch.seq > 0 {
             self.session_seqs.set(incoming.batch.session, incoming.batch.seq);
+            let (held, ended) = (incoming.stopwatch.running_lap(), Instant::now());
+            self.long_write =
+                wire::first_id(&incoming.batch.commands).map(|id| LongCommand { id, held, ended });
         }
         self.finish_batch(state, Incoming { mode: Mode::Run, ..incoming }, executed, false);
     }

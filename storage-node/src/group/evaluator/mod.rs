@@ -117,6 +117,8 @@ pub struct Evaluator {
     barriers: Barriers,
     /// The command that has recently held the group for the longest time.
     long_command: Option<LongCommand>,
+    /// The last job that has held keys.
+    long_write: Option<LongCommand>,
     session_seqs: SessionSeqs,
     unlogged: hashbrown::HashMap<u64, Unlogged>,
     executor: Executor,
@@ -162,6 +164,7 @@ impl Evaluator {
             jobs: Jobs::default(),
             barriers: Barriers::default(),
             long_command: None,
+            long_write: None,
             session_seqs: SessionSeqs::default(),
             unlogged: Default::default(),
             executor: Executor::new(shared.clone(), raft.clone()),

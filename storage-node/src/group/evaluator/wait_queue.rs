@@ -104,7 +104,10 @@ impl Evaluator {
         match self.pending.loans().begin_turn(ticket, failure, time) {
             Some(Work::Batch(batch)) => {
                 let mut incoming = self.table.take(Wait::Keys, batch.session).expect("a run is in the table");
-                incoming.stopwatch.lap(Lap::WaitQueue);
+                let (waited, now) = incoming.stopwatch.lap(Lap::WaitQueue);
+                if let Some(job) = self.long_write.filter(|job| now - job.ended < waited) {
+                    incoming.stopwatch.blame(job, false);
+                }
                 incoming.mode = Mode::Run;
                 self.admit(state, incoming);
             }

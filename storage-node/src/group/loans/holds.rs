@@ -163,8 +163,8 @@ impl Loans {
         self.lender.is_paused(now)
     }
 
-    /// Returns true if nothing may begin that ends only in later entries, because a moment or an instant is being prepared.
+    /// Returns true if nothing may begin that ends only in later entries, because a moment is being prepared.
     pub fn awaits_moment(&self, now: Instant) -> bool {
-        self.wait_queue_paused_until.max(self.drains_until).is_some_and(|until| now < until)
+        self.wait_queue_paused_until.is_some_and(|until| now < until)
     }
 }

@@ -34,7 +34,7 @@ mod turns;
 mod wait_queue;
 mod wide;
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use bytes::Bytes;
 use datatypes::{System, key};
@@ -201,8 +201,9 @@ pub struct Loans {
     advanced_before: Option<Ticket>,
     /// The time until which no run that writes is executed, for the sake of a moment or a move.
     wait_queue_paused_until: Option<Instant>,
-    /// The time until which no run that writes is executed, for the sake of a read at one instant.
-    drains_until: Option<Instant>,
+    /// The time in which no run that writes is executed and no bundle is decided, for the sake of a read at one instant. The
+    /// next begins only after a pass without it, so that no stream of reads starves them.
+    drain: Option<Range<Instant>>,
     /// The time until which a long script, here or in another group, counts as holding up the group.
     held_up_until: Option<Instant>,
     /// The age from which on a run's progress does not extend its deadline. Waiting uses no processor time, so the limit on
@@ -303,13 +304,28 @@ impl Loans {
 
     /// Begins no further changes to keys of other groups for a moment, or until a read has got its instant.
     pub fn drain(&mut self, now: Instant) {
-        if !self.has_stuck_changes(now) {
-            self.drains_until = Some(now + self.timeouts.pause());
+        if self.has_stuck_changes(now) {
+            return;
+        }
+        let until = now + self.timeouts.pause();
+        let drain = self.drain.get_or_insert(now..until);
+        if drain.contains(&now) {
+            drain.end = until.min(drain.start + self.timeouts.stuck());
+        } else {
+            self.is_due = true;
         }
     }
 
     pub fn end_draining(&mut self) {
-        self.is_due |= self.drains_until.take().is_some() && !self.is_idle();
+        if let Some(drain) = &mut self.drain {
+            drain.end = drain.start;
+            self.is_due = true;
+        }
+    }
+
+    /// Returns true if no change to the keys of other groups may begin.
+    fn delays_changes(&self, now: Instant) -> bool {
+        self.awaits_moment(now) || self.drain.as_ref().is_some_and(|drain| drain.contains(&now))
     }
 
     /// Makes each run find out again what it needs, because the group's slots or namespace rules have changed.

@@ -52,6 +52,7 @@ impl Loans {
         self.follow_slots(served);
         self.follow_latency(latency);
         self.end_reservations(now);
+        self.drain.take_if(|drain| !drain.contains(&now));
         repeats
     }
 

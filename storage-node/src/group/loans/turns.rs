@@ -286,7 +286,7 @@ impl Loans {
         }
         let run = self.wait_queue.run(ticket);
         let writes = run.usage() == Use::Write;
-        let is_paused = run.is_resting || writes && self.awaits_moment(now);
+        let is_paused = run.is_resting || writes && self.delays_changes(now);
         let is_late = run.deadline.is_some_and(|deadline| now >= deadline);
         let is_aside = run.is_aside();
         if run.charge.is_refused || self.would_exceed(ticket, 0) {

@@ -190,9 +190,9 @@ impl Loans {
         }
     }
 
-    /// Decides the bundles that are complete or late, unless a moment is being prepared. Without `may_commit` it cancels them.
+    /// Decides the bundles that are complete or late, unless a moment or an instant is being prepared. Without `may_commit` it cancels them.
     pub fn decide(&mut self, may_commit: bool, time_ms: u64, effects: &mut EffectsBuilder, now: Instant) {
-        if self.awaits_moment(now) {
+        if self.delays_changes(now) {
             return;
         }
         // A group without slots may be removed, and is left out of moments.
