@@ -192,7 +192,7 @@ async fn clients_behind_a_long_command_are_told_that_the_leader_is_busy() {
     let setup = Setup { variables: vec![("MIRAFT_PROXY_DEADLINE_MS", "6000")], ..Setup::default() };
     let Some(machines) = Machines::start(setup).await else { return };
     let mut sender = connect(1).await.unwrap();
-    send_all(&mut sender, (0..5000).map(|member| format!("ZADD set 1 {member}"))).await;
+    send_all(&mut sender, (0..25_000).map(|member| format!("ZADD set 1 {member}"))).await;
     // A transaction that only reads and has watched a key is no job, and so blocks its group.
     send_all(&mut sender, ["WATCH set", "MULTI"].map(str::to_owned)).await;
     let union = encode([vec!["ZUNION", "50000"], vec!["set"; 50_000]].concat());

@@ -129,8 +129,9 @@ async fn a_script_or_transaction_that_is_refused_halfway_leaves_nothing() {
 async fn a_script_outlasts_a_pause_of_its_node_but_cannot_hold_the_node() {
     const PAUSE: Duration = Duration::from_millis(1700);
     let mut cluster = lone_node(|config| config.option(Role::Storage, "script_limit_ms", 1600)).await;
-    // The script waits for the pause where it cannot yield, and works on afterwards.
+    // The script becomes a job, waits for the pause where it cannot yield, and works on afterwards.
     let script = "local paused = false
+        for i = 1, 1e7 do end
         table.sort({2, 1}, function()
             local last = os.clock()
             redis.log(redis.LOG_WARNING, 'waiting\\nERROR forged\\27[0m')

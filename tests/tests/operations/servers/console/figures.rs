@@ -130,19 +130,19 @@ async fn sizes_are_told(hosts: &Hosts) {
 
 async fn a_slow_command_names_what_it_waited_for(hosts: &Hosts) {
     let (mut culprit, mut victim) = (hosts.client(1).await, hosts.client(2).await);
-    let reading = async {
+    let writing = async {
         loop {
-            run(&mut victim, "GET victim").await;
+            run(&mut victim, "SET user:1 victim").await;
         }
     };
-    tokio::select! { () = hold(&mut culprit, "culprit", 1500) => {}, () = reading => {} }
+    tokio::select! { () = hold(&mut culprit, "user:1", 1500) => {}, () = writing => {} }
     let cause = |slow: &Value, key: &str| {
         let commands =
             slow["slow"].as_array().unwrap().iter().filter(|it| it["words"].to_string().contains(key));
         commands.max_by_key(|it| it["duration_us"].as_u64()).map(|it| it["waits"][0]["text"].clone())
     };
     view_until(hosts, 3, ("slow", &[]), |slow| {
-        [cause(slow, "culprit"), cause(slow, "victim")]
+        [cause(slow, "EVAL"), cause(slow, "victim")]
             == ["its execution", "another command (EVAL)"].map(|text| Some(text.into()))
     })
     .await;

@@ -8,7 +8,10 @@ use super::{address, get, view_until};
 async fn each_index_is_shown_with_the_sums_of_all_groups() {
     let mut hosts = Hosts::new(1);
     let mut server = hosts.server(1);
-    server.args(["--http-listen", &address(&hosts, 1)]).env("MIRAFT_META_GROUPS", "3");
+    server
+        .args(["--http-listen", &address(&hosts, 1)])
+        .env("MIRAFT_META_GROUPS", "3")
+        .env("MIRAFT_STORAGE_SHORT_WORK", "512");
     hosts.spawn(1, server);
     let mut client = hosts.client(1).await;
     send_all(&mut client, (0..3000).map(|at| format!("HSET doc:{at} n {at}"))).await;

@@ -74,7 +74,7 @@ fn column(items: &Value, field: &str) -> Vec<String> {
     items.as_array().into_iter().flatten().map(|item| text(&item[field])).collect()
 }
 
-/// Runs a script that holds its group for that long.
+/// Runs a script that holds a key for that long.
 async fn hold(client: &mut Connection, key: &str, duration_ms: u64) {
     const SCRIPT: &str = "local start = os.clock() while os.clock() - start < ARGV[1] / 1000 do end return 1";
     let reply = client.call(["EVAL", SCRIPT, "1", key, &duration_ms.to_string()]).await.unwrap();
