@@ -245,7 +245,7 @@ async fn commands_that_wait_for_an_endless_script_get_busy_at_every_server_and_t
         let script = "while true do end";
         sender.write(&[encode(["EVAL", script, "1", "k"]), encode(["INCR", "k"])].concat()).await.unwrap();
         wait::until_true("the script runs", TIMEOUT, async || has_run_for(&mut others[0], 400).await).await;
-        let commands = ["DEL k", "INCR k", "INCR k", "MSET k 9 {k}a 9"];
+        let commands = ["SET k 8", "INCR k", "INCR k", "MSET k 9 {k}a 9"];
         for reply in
             join_all(others.iter_mut().zip(commands).map(|(client, command)| run(client, command))).await
         {
