@@ -138,9 +138,9 @@ async fn a_script_outlasts_a_pause_of_its_node_but_cannot_hold_the_node() {
             while not paused do local now = os.clock() paused, last = now - last > 1.6, now end
             for i = 1, 10000 do end
         end)
-        return redis.call('INCR', 'n')";
+        return redis.call('INCR', KEYS[1])";
     let mut client = cluster.connect().await;
-    client.write(&encode(["EVAL", script, "0"])).await.unwrap();
+    client.write(&encode(["EVAL", script, "1", "n"])).await.unwrap();
     let log = cluster.log(STORAGE);
     let logged = wait::until("the script runs", TIMEOUT, async || {
         std::fs::read_to_string(&log).ok().filter(|text| text.contains("forged")).ok_or("no line")
