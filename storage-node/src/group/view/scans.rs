@@ -39,8 +39,8 @@ const FEW_KEYS: usize = if cfg!(test) { 2 } else { 32 };
 /// its element, and expiry has no memory limit.
 const FEW_KEYS_BYTES: usize = 64 << 10;
 const FEW_KEYS_ENTRY_BYTES: usize = 4 << 20;
-/// The most keys of the delta that are sorted to find such keys.
-const FEW_KEYS_SORTED_MAX: usize = 16 << 10;
+/// The most keys of the delta that are sorted to look into a range before it is deleted.
+const SORTED_KEYS_MAX: usize = 16 << 10;
 /// The most bytes of values that one command, or one round of expiry, reads to find such keys.
 pub(super) const DELETED_BYTES_MAX: usize = 32 << 20;
 
@@ -110,12 +110,15 @@ impl View<'_> {
         }
     }
 
+    /// Returns true if a scan of this range would first sort many keys of the delta.
+    pub(super) fn is_slow_to_sort(&self, from: &[u8], to: &[u8]) -> bool {
+        self.state.unsorted(Span::forward(from, to)) > SORTED_KEYS_MAX
+    }
+
     /// Deletes the keys of a range one by one, and returns true, if they are few and short. A deleted range would make every
     /// replica sort or flush its delta, and slow down RocksDB's reads until it is compacted.
     pub(super) fn delete_if_few(&mut self, from: &[u8], to: &[u8]) -> bool {
-        if self.deleted_bytes > DELETED_BYTES_MAX
-            || self.state.unsorted(Span::forward(from, to)) > FEW_KEYS_SORTED_MAX
-        {
+        if self.deleted_bytes > DELETED_BYTES_MAX || self.is_slow_to_sort(from, to) {
             return false;
         }
         let bytes_max = FEW_KEYS_ENTRY_BYTES.saturating_sub(self.effects.len()).min(FEW_KEYS_BYTES);

@@ -90,8 +90,11 @@ impl View<'_> {
 
     /// Returns the bytes in a range, or `None` if the command may not read that much.
     fn measure(&mut self, from: &[u8], to: &[u8]) -> Option<i64> {
-        let most =
-            if self.overlay.facts.cluster.is_bounded { MEASURED_PAIRS_BOUNDED } else { MEASURED_PAIRS };
+        let most = match self.overlay.facts.cluster.is_bounded {
+            true => MEASURED_PAIRS_BOUNDED,
+            false if self.is_slow_to_sort(from, to) => return None,
+            false => MEASURED_PAIRS,
+        };
         let measured = &mut self.measured_pairs;
         let mut bytes = 0;
         if *measured < most {
