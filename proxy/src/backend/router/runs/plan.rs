@@ -96,6 +96,8 @@ impl<S: Recipient> Planner<'_, S> {
                 Some(None) if self.client.commands[0].class == Class::Pinned => self.send_part(),
                 Some(queue) if self.client.commands[0].entry.pace != Pace::Usual => self.send_long(queue),
                 Some(_) => self.send_exclusive(),
+                // After a long command, a deferred one would only be sent and deferred again and again.
+                None if self.client.has_long && self.client.in_flight > 0 => Ok(()),
                 None => {
                     self.send_by_route();
                     Ok(())
