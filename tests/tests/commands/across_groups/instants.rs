@@ -9,8 +9,9 @@ use miraft_tests::{
     instant,
     resp::{Connection, Value, encode, play, run, send_all},
     rng::Rng,
+    wait,
 };
-use test_kit::by_tier;
+use test_kit::{TIMEOUT, by_tier};
 
 use super::{pipe, start};
 
@@ -157,7 +158,14 @@ async fn a_client_that_caches_a_whole_namespace_learns_of_a_change() {
     let (mut writer, mut caching) = (cluster.connect().await, cluster.connect().await);
     play(&mut writer, "HSET users ann 1 bob 2 => 2").await;
     caching.pipeline(&["HELLO 3", "CLIENT TRACKING ON"].map(|line| encode(line.split(' ')))).await.unwrap();
-    assert_eq!(run(&mut caching, "HLEN users").await, "2");
-    play(&mut writer, "HSET users eve 3 => 1").await;
-    assert_eq!(caching.read().await.unwrap().to_string(), "[invalidate [users]]");
+    // In a new cluster, the whole cache may be invalidated at first.
+    let mut value = 0;
+    wait::until_true("the namespace is invalidated", TIMEOUT, async || {
+        caching.write(&encode(["HLEN", "users"])).await.unwrap();
+        while caching.read().await.unwrap().int().is_none() {}
+        value += 1;
+        run(&mut writer, &format!("HSET users eve {value}")).await;
+        caching.read().await.unwrap().to_string() == "[invalidate [users]]"
+    })
+    .await;
 }
