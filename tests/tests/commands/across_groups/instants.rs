@@ -159,12 +159,16 @@ async fn a_client_that_caches_a_whole_namespace_learns_of_a_change() {
     play(&mut writer, "HSET users ann 1 bob 2 => 2").await;
     caching.pipeline(&["HELLO 3", "CLIENT TRACKING ON"].map(|line| encode(line.split(' ')))).await.unwrap();
     // In a new cluster, the whole cache may be invalidated at first.
-    let mut value = 0;
+    let mut fields = 2;
     wait::until_true("the namespace is invalidated", TIMEOUT, async || {
         caching.write(&encode(["HLEN", "users"])).await.unwrap();
-        while caching.read().await.unwrap().int().is_none() {}
-        value += 1;
-        run(&mut writer, &format!("HSET users eve {value}")).await;
+        let mut reply = caching.read().await.unwrap();
+        while reply.to_string().starts_with("[invalidate ") {
+            reply = caching.read().await.unwrap();
+        }
+        assert_eq!(reply.int(), Some(fields), "{reply}");
+        fields += 1;
+        assert_eq!(run(&mut writer, &format!("HSET users guest{fields} 3")).await, "1");
         caching.read().await.unwrap().to_string() == "[invalidate [users]]"
     })
     .await;
