@@ -14,7 +14,8 @@ const FILLS_MAX: usize = 4;
 
 /// One client of the sets.
 pub struct Client {
-    tag: String,
+    /// The two sets, a key for a copy of one, and the counter.
+    keys: [String; 4],
     /// The prefix of this client's members, and the number of those so far.
     name: String,
     added: usize,
@@ -26,14 +27,17 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(tag: &str, name: &str, bulk: usize) -> Self {
-        Self { tag: tag.to_owned(), name: name.to_owned(), added: 0, bulk, members: 0, checks: 0 }
+    /// Returns a client of the sets that are in one slot, or of those that are spread over the slots of three groups.
+    pub fn new(is_spread: bool, name: &str, bulk: usize) -> Self {
+        let tags = if is_spread { ["b", "c", "a", "c"] } else { ["heavy"; 4] };
+        let keys =
+            std::array::from_fn(|at| format!("{{{}}}{}", tags[at], ["one", "other", "spare", "count"][at]));
+        Self { keys, name: name.to_owned(), added: 0, bulk, members: 0, checks: 0 }
     }
 
     /// Returns the next commands, whose replies go to [`Self::check`].
     pub fn next(&mut self, rng: &mut Rng) -> Vec<Vec<u8>> {
-        let [one, other, spare, count] =
-            ["one", "other", "spare", "count"].map(|key| format!("{{{}}}{key}", self.tag));
+        let [one, other, spare, count] = self.keys.clone();
         let is_full = self.members >= FILLS_MAX * self.bulk;
         let lines = match rng.below(8) {
             0 | 1 if is_full => {
@@ -69,8 +73,8 @@ impl Client {
         match counted == self.members.to_string() {
             true => Ok(()),
             false => Err(format!(
-                "the union {} of {} members differs from its counter, {counted}",
-                self.tag, self.members
+                "the union of {} members differs from its counter {}, {counted}",
+                self.members, self.keys[3]
             )),
         }
     }

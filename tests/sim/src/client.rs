@@ -360,7 +360,7 @@ pub async fn follow_chain(id: u32, shared: Rc<Shared>) -> turmoil::Result {
 pub async fn send_heavy(id: u32, shared: Rc<Shared>) -> turmoil::Result {
     let name = format!("heavy-{id}-{}", elapsed_ms());
     let mut rng = Rng::new(shared.seed, &name);
-    let mut sets = heavy::Client::new("heavy", &name, HEAVY_MEMBERS);
+    let mut sets = heavy::Client::new(id.is_multiple_of(2), &name, HEAVY_MEMBERS);
     let mut client = Client::new(id, shared.clone());
     while shared.phase.get() < Phase::Storm {
         sleep(POLL).await;

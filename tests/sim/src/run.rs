@@ -25,7 +25,7 @@ use super::{
 
 const CLIENTS: u32 = 6;
 const TWIN_CLIENTS: u32 = 3;
-const HEAVY_CLIENTS: usize = 2;
+const HEAVY_CLIENTS: usize = 4;
 const INSTANT_CLIENTS: usize = 3;
 /// The number of writes over groups that show that the groups serve.
 const WRITES_WITHOUT_META: usize = 20;

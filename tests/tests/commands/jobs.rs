@@ -87,6 +87,33 @@ async fn long_commands_and_replies_keep_their_places_in_a_pipeline() {
 }
 
 #[tokio::test]
+async fn long_commands_over_groups_are_jobs() {
+    let cluster = TestCluster::start_with(|config| eager(three_groups(one_server(config)))).await;
+    let [mut client, mut sender] = [cluster.connect().await, cluster.connect().await];
+    fill(&mut client, "SADD a").await;
+    let lines = [
+        "SUNIONSTORE b a c",
+        "SINTER a b",
+        "COPY b c",
+        "RENAME c {a}renamed",
+        "SORT {a}renamed ALPHA STORE c",
+        "LRANGE c 0 -1",
+        "SMEMBERS b",
+        "SCARD {a}renamed",
+    ];
+    let replies = client.pipeline(&lines.map(|line| encode(line.split(' ')))).await.unwrap();
+    let shown =
+        replies.iter().map(|reply| if are_all_members(reply) { "all".to_owned() } else { reply.to_string() });
+    assert_eq!(Vec::from_iter(shown).join(" "), "5000 all 1 OK 5000 all all 5000");
+    sender.write(&encode(["EVAL", ENDLESS, "3", "a", "b", "c"])).await.unwrap();
+    wait::until_true("it is a job", TIMEOUT, async || run(&mut client, "INFO").await.contains("job=1")).await;
+    play(&mut client, "INCR {a}n => 1\nMSET {b}n 1 {c}n 2 => OK\nMGET {a}n {b}n {c}n => [1 1 2]").await;
+    wait::until_true("it is killed", TIMEOUT, async || run(&mut client, "SCRIPT KILL").await == "OK").await;
+    assert!(sender.read().await.unwrap().to_string().starts_with("-ERR Script killed"));
+    play(&mut client, "SCARD a => 5000").await;
+}
+
+#[tokio::test]
 async fn observers_learn_of_a_long_write() {
     let cluster = TestCluster::start_with(|config| eager(one_server(config))).await;
     let mut client = cluster.connect().await;

@@ -100,8 +100,10 @@ impl Workload {
 
     /// Sends long commands to `host` until the workload is over. Panics if it sees their sets in a wrong state.
     pub async fn send_heavy(&self, host: u8, mut rng: Rng) {
-        let mut sets = heavy::Client::new("heavy", &host.to_string(), HEAVY_MEMBERS);
+        let mut all =
+            [false, true].map(|is_spread| heavy::Client::new(is_spread, &host.to_string(), HEAVY_MEMBERS));
         while !self.is_over.get() {
+            let sets = &mut all[rng.below(2) as usize];
             if let Ok(mut connection) = connect(host).await
                 && let Ok(replies) = self.progress.pipeline(&mut connection, &sets.next(&mut rng)).await
             {
@@ -109,7 +111,7 @@ impl Workload {
             }
             sleep(HEAVY_PAUSE).await;
         }
-        assert!(sets.checks > 0, "the sets were never read");
+        assert!(all.iter().any(|sets| sets.checks > 0), "the sets were never read");
     }
 
     /// Reads all keys at `host` until the workload is over. Panics if it sees a state that never was.

@@ -72,8 +72,7 @@ impl Evaluator {
             && !self.pending.loans().has_stuck_booking(GroupId(home), Instant::now())
             && self.takes_leg(bundle, incoming.batch.commands.len());
         self.pending.loans().set_due(true);
-        let Some(selection) = is_taken.then(|| self.select(state, &incoming.batch, GroupId(home))).flatten()
-        else {
+        let Some(selection) = is_taken.then(|| self.select(state, &incoming, GroupId(home))).flatten() else {
             if knows_home {
                 self.pending.loans().decline(leg);
             }
@@ -111,17 +110,21 @@ impl Evaluator {
             && !self.pending.loans().is_whole_group_wanted(Instant::now())
     }
 
-    /// Selects the commands of a leg whose keys are free, and makes the double reads of those keys fail.
-    fn select(&mut self, state: &GroupState, batch: &Batch, home: GroupId) -> Option<Selection> {
+    /// Selects the short commands of a leg whose keys are free, and makes the double reads of those keys fail.
+    fn select(&mut self, state: &GroupState, incoming: &Incoming, home: GroupId) -> Option<Selection> {
+        let long_places = self.execution(state, incoming).long_places();
         let in_force = self.assignment.in_force(&state.applied);
         // A blocked command is served right after a write, and may use keys that are not booked.
         let is_awaited = |name: &[u8]| {
             self.observers.blocked.is_blocked_on(name)
                 || self.observers.awaited.has_other_home(name, self.shared.group)
         };
-        Selection::of(batch, |_, name| {
+        Selection::of(&incoming.batch, |place, name| {
             self.pending.read_stamps().note(name);
-            serves(in_force, name) && !is_awaited(name) && self.pending.loans().may_book(name, home)
+            !long_places.contains(&place)
+                && serves(in_force, name)
+                && !is_awaited(name)
+                && self.pending.loans().may_book(name, home)
         })
     }
 

@@ -53,7 +53,10 @@ impl Evaluator {
         // The state of the lender might lack a write that this group has committed.
         let loans = self.pending.loans();
         if !hold.yields
-            && (loans.home().has_returns() || loans.has_open_verdicts() || self.jobs.has_stored_changes())
+            && (loans.home().has_returns()
+                || loans.lender().has_changing()
+                || loans.has_open_verdicts()
+                || self.jobs.has_stored_changes())
         {
             self.hold = None;
             return;

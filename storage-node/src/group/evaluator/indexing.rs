@@ -41,7 +41,7 @@ impl Evaluator {
             && self.indexing_paused_until.is_none_or(|until| until <= Instant::now())
             && !self.shared.node.disk_space.is_used_up()
             && !self.executor.room.is_last
-            && !self.pending.holds().has_exclusive()
+            && !self.pending.has_half_changed_keys()
             && !self.shared.must_stop()
     }
 

@@ -77,6 +77,7 @@ impl Evaluator {
         let first = self.jobs.uncommitted.len().min(1);
         self.jobs.uncommitted.rotate_left(first);
         for job in std::mem::take(&mut self.jobs.uncommitted) {
+            job.link.take_read().into_iter().for_each(|read| self.pending.loans().read_for_job(read));
             let left = if !job.writes || has_room(self) { self.advance_job(&state, job) } else { Some(job) };
             self.jobs.uncommitted.extend(left);
         }
@@ -104,7 +105,7 @@ impl Evaluator {
             None => return Some(job),
             // A moment must not find the changes partly applied.
             Some(Ended::Finished(finished))
-                if finished.has_stored_changes()
+                if finished.outlasts_its_entry()
                     && (self.hold.is_some() || self.pending.loans().awaits_moment(Instant::now())) =>
             {
                 job.ended = Some(Ended::Finished(finished));
@@ -190,6 +191,7 @@ impl Evaluator {
             Ended::Failed(CommandError::DiskFull) if frees_room => Outcome::Deferred.encode(0, &mut outcome),
             Ended::NeedsLeader => Outcome::Deferred.encode(0, &mut outcome),
             Ended::Failed(error) => resp::encode(&error.into(), Protocol::Resp2, &mut outcome),
+            Ended::LacksLender(error) => resp::encode(&error, Protocol::Resp2, &mut outcome),
             _ => return incoming.refuse(Refusal::NotLeader, 0, 0),
         }
         let executed = self.execution(state, &incoming).with_outcome(&outcome);
@@ -212,7 +214,13 @@ impl Evaluator {
         self.begin_own_writes();
         let worked = match remainder.remains {
             Remains::LastChanges => Ok(None),
-            Remains::Changes { .. } if self.executor.room.is_last => return Some(remainder),
+            Remains::Changes { .. } | Remains::Return(_) if self.executor.room.is_last => {
+                return Some(remainder);
+            }
+            Remains::Return(long) => {
+                let remains = self.take_slice(state, *long)?;
+                return Some(Remainder { job, after: self.pending.entry_seq(), remains });
+            }
             Remains::Changes { next, writer } => {
                 let applied =
                     self.without_batch(state, |execution| execution.apply_stored(job, next, writer));

@@ -5,13 +5,19 @@ use std::time::Duration;
 use commands::{Id, functions, wire};
 use proto::v1::{OwnScript, RunningScript};
 use resp::Reply;
+use tokio::time::Instant;
 
 use super::{
     Evaluator,
     jobs::{Remainder, Remains, Uncommitted},
     suspended::respond_to_urgent,
 };
-use crate::group::{execution::scripts::busy, jobs, queues::Incoming, schedule::Wait};
+use crate::group::{
+    execution::{Ended, scripts::busy},
+    jobs,
+    queues::Incoming,
+    schedule::Wait,
+};
 
 impl Evaluator {
     pub(super) fn tick_jobs(&mut self) {
@@ -23,9 +29,10 @@ impl Evaluator {
         self.cancel_unawaited_jobs();
         // The batches of jobs, and those that wait for their keys, keep their deadlines ahead of them.
         self.progress.executed(Duration::ZERO, true);
-        if !self.pending.holds().is_empty() {
+        if !self.pending.holds().is_empty() || self.pending.loans().home().has_job_loans() {
             self.pending.loans().note_long_round();
         }
+        self.fail_jobs_of_silent_lenders();
         for (job, session, script) in
             Vec::from_iter(self.scripts_of_jobs().map(|(job, it)| (job.link.id, job.session, it)))
         {
@@ -41,6 +48,16 @@ impl Evaluator {
                 own: Some(OwnScript { batch: incoming.batch.id, command: 0, name: script.name }),
                 is_job: true,
             });
+        }
+    }
+
+    fn fail_jobs_of_silent_lenders(&mut self) {
+        for job in &mut self.jobs.uncommitted {
+            let Some(incoming) = self.table.get(Wait::Job, job.session) else { continue };
+            let wait = Duration::from_millis(incoming.batch.queue_wait_ms);
+            if let Some(error) = self.pending.loans().failure_of_job(job.link.id, wait, Instant::now()) {
+                job.ended = Some(Ended::LacksLender(error));
+            }
         }
     }
 

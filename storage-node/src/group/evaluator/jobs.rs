@@ -18,7 +18,7 @@ use proto::v1::{ImportPhase, Refusal};
 use tokio::{sync::oneshot, time::Instant};
 use topology::SlotSet;
 
-use super::Evaluator;
+use super::{Evaluator, returns::LongReturn};
 use crate::group::{
     Blocking, EntrySeq,
     execution::{Admission, Admitted, Ended},
@@ -62,6 +62,8 @@ pub(super) struct Uncommitted {
     pub parcel_in: Option<EntrySeq>,
     /// The channel for the result; `None` until the job has its first snapshot.
     pub result: Option<oneshot::Receiver<std::thread::Result<Ended>>>,
+    /// The snapshot of a job without a thread, which runs again when the records that it lacks have come.
+    pub kept_snapshot: Option<GroupState>,
     /// The result, while it waits for its commit.
     pub ended: Option<Ended>,
 }
@@ -78,6 +80,8 @@ pub(super) enum Remains {
     /// The last changes are in an entry that is not settled.
     LastChanges,
     Reply,
+    /// The rest of another group's changes must be written. The number of their return stands for the job.
+    Return(Box<LongReturn>),
 }
 
 /// A job that has ended, and of which records remain.
@@ -208,6 +212,7 @@ impl Evaluator {
         };
         let has_thread = self.machine.blocking() == Blocking::Threads;
         let link = Link::new(self.shared.node.entropy.next_u64(), has_thread, self.shared.control.clone());
+        self.pending.loans().hand_to_job(link.id, &admitted.borrowed);
         if writes {
             let keys = admitted.planted_hold.as_ref().unwrap_or(&admitted.keys);
             self.pending.loans().hold(link.id, keys.clone(), false);
@@ -224,6 +229,7 @@ impl Evaluator {
             snapshot_after: Some(if is_early { 0 } else { self.pending.latest_entry() }),
             parcel_in: None,
             result: None,
+            kept_snapshot: None,
             ended: None,
         });
         self.shared.stats.begun_jobs.fetch_add(1, Relaxed);
@@ -266,10 +272,11 @@ impl Evaluator {
             if job.parcel_in.take_if(|entry| self.proposals.is_settled(*entry)).is_some() {
                 job.link.confirm(None);
             }
-            if job.snapshot_after.take_if(|entry| self.proposals.is_settled(*entry)).is_none() {
-                continue;
-            }
-            let snapshot = shared.state.lock().snapshot();
+            let snapshot = match job.snapshot_after.take_if(|entry| self.proposals.is_settled(*entry)) {
+                Some(_) => shared.state.lock().snapshot(),
+                None if let Some(kept) = job.kept_snapshot.take_if(|_| !job.link.lacks_records()) => kept,
+                None => continue,
+            };
             if job.result.is_some() {
                 job.link.confirm(Some(snapshot));
             } else if self.may_go_on(&snapshot, job) {
@@ -285,6 +292,7 @@ impl Evaluator {
     fn start(&mut self, job: &mut Uncommitted, snapshot: GroupState) {
         let incoming = self.table.get(Wait::Job, job.session).expect("the batch of a job is in the table");
         let applied = snapshot.applied.clone();
+        let kept_snapshot = (!job.link.has_thread).then(|| snapshot.fork());
         let order = self.executor.order(
             (job.link.clone(), incoming, &job.admitted),
             snapshot,
@@ -305,6 +313,11 @@ impl Evaluator {
             return jobs::spawn(job.link.clone(), self.shared.settings.command_bytes, run);
         }
         let ended = order.run();
+        if job.link.lacks_records() {
+            while job.link.take_parcel().is_some() {}
+            (job.result, job.kept_snapshot) = (None, kept_snapshot);
+            return;
+        }
         let random = self.shared.node.entropy.next_u64();
         // Most simulated jobs are short, and some outlast a fault.
         let delay = Duration::from_millis((random % SIMULATED_MAX_MS) >> (random >> 61));
@@ -324,7 +337,9 @@ impl Evaluator {
     /// Ends a job without effect that is no longer among the uncommitted ones.
     pub(super) fn abandon_job(&mut self, job: &Uncommitted) {
         job.link.cancel();
-        self.pending.loans().release(job.link.id);
+        let (loans, effects) = self.pending.loans_and_effects();
+        loans.release(job.link.id);
+        loans.end_job(job.link.id, Vec::new(), effects);
         if job.writes {
             self.jobs.remainders.push_back(Remainder {
                 job: job.link.id,

@@ -94,7 +94,7 @@ impl Evaluator {
         let before = self.assignment.in_force(&state.applied).slots.clone();
         let loans = self.pending.loans();
         let has_lent = loans.lender().has_loans() || self.jobs.has_writes();
-        let has_stored_changes = self.jobs.has_stored_changes();
+        let has_stored_changes = self.jobs.has_stored_changes() || loans.lender().has_changing();
         let has_returns = loans.home().has_returns()
             || loans.home().has_changes()
             || loans.has_open_verdicts()

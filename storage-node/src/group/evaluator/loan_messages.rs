@@ -13,9 +13,7 @@ use std::{
 };
 
 use datatypes::{StoreError, database, key};
-use proto::v1::{
-    ImportPhase, LoanLend, LoanMessage, LoanName, LoanReturn, RunningScript, loan_message::Body,
-};
+use proto::v1::{ImportPhase, LoanLend, LoanMessage, LoanName, RunningScript, loan_message::Body};
 use tokio::time::Instant;
 use topology::GroupId;
 
@@ -123,27 +121,25 @@ impl Evaluator {
                 let records = self.without_batch(state, |mut execution| execution.read_lent(read));
                 self.answer(from, records.map(Body::Records));
             }
-            Some(Task::TakeBack(returned)) => self.take_back(state, from, &returned, now),
+            Some(Task::TakeBack(returned)) => self.take_back(state, from, returned, now),
             Some(Task::Await(awaited)) => {
                 self.without_batch(state, |mut execution| execution.add_awaiting(from, &awaited));
             }
             Some(Task::Relay(script)) => self.relay_script(from, &script),
+            Some(Task::Supply(id, read, records)) => {
+                if let Some(job) = self.jobs.uncommitted.iter().find(|job| job.link.id == id) {
+                    job.link.supply(read, records);
+                }
+            }
+            Some(Task::Restart(id)) => self.restart_jobs(|job| job.link.id == id),
             None => {}
         }
     }
 
-    fn take_back(&mut self, state: &GroupState, home: GroupId, returned: &LoanReturn, now: Instant) {
-        if !self.has_room_to_take(returned) {
-            return;
-        }
+    /// Lets the pending entry wait for more if it begins with a return.
+    pub(super) fn linger(&mut self, now: Instant) {
         if self.pending.is_empty() {
             self.loan_messages.lingering = Some((self.pending.entry_seq(), now + LINGER));
-        }
-        self.observers.awaited.writer = Some(home);
-        let taken = self.without_batch(state, |mut execution| execution.take_back(returned));
-        self.observers.awaited.writer = None;
-        if returned.number != 0 {
-            self.answer(home, taken.map(|()| Body::Done(returned.number)));
         }
     }
 
@@ -159,7 +155,7 @@ impl Evaluator {
     }
 
     /// Queues the lender's answer. After an error there is none, and the home asks again.
-    fn answer(&mut self, home: GroupId, answer: Result<Body, StoreError>) {
+    pub(super) fn answer(&mut self, home: GroupId, answer: Result<Body, StoreError>) {
         match answer {
             Ok(answer) => self.pending.loans().send(home, answer),
             Err(error) => {

@@ -35,7 +35,7 @@ mod notifications;
 mod parked;
 mod progress;
 mod proposals;
-
+mod returns;
 mod room;
 mod script_notices;
 mod suspended;

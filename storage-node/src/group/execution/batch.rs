@@ -369,7 +369,9 @@ impl Execution<'_> {
             let ended = self.conclude(&command, step);
             let started_at = std::mem::replace(&mut ended_at, Instant::now());
             let ran = std::mem::take(&mut done.ran) + (ended_at - started_at);
-            let has_missed = self.pending.loans().has_missed();
+            let loans = self.pending.loans();
+            // A job gets the records that it lacks by itself.
+            let has_missed = loans.has_missed() && (!is_long || loans.misses().has_keys());
             if has_missed && done.before_parts.0 == 0 {
                 self.look_ahead(&batch.commands, done.commands as usize + 1, Instant::now() + VOID_MAX);
             }

@@ -21,7 +21,7 @@ use topology::moves::MoveStage;
 use super::{Evaluated, Execution, SLICE};
 use crate::group::{
     loans::{
-        changes::{ReturnedChanges, ReturnedRecord, bit_of},
+        changes::{ReturnedChanges, ReturnedRecord, Slices, bit_of},
         group_named_by, request_in,
     },
     move_record::MoveRecord,
@@ -379,15 +379,32 @@ impl Execution<'_> {
         self.reading(|view| head_of(view, name))
     }
 
+    fn write_returned(&mut self, changes: ReturnedChanges) -> Result<(), StoreError> {
+        let is_skipped = self.shared.settings.planted.has(planted::Bug::UnindexedReturn);
+        let cause = if is_skipped { Cause::Conversion } else { Cause::Return };
+        self.pending.write(self.state, cause, |view| apply(view, changes))
+    }
+
+    /// Writes the next slice of a long return, and ends its loans with the last. Returns the slices that are left.
+    pub fn take_slice(&mut self, returned: &LoanReturn, mut slices: Slices) -> Result<Slices, StoreError> {
+        self.begin_batch();
+        let settings = &self.shared.settings;
+        let slice = slices.take(settings.slice_records(), settings.slice_bytes);
+        self.write_returned(slice.map_err(|_| StoreError::Corrupt("return"))?)?;
+        if slices.is_empty() {
+            let (loans, effects) = self.pending.loans_and_effects();
+            loans.take_back(returned, effects);
+        }
+        self.notify_observers();
+        Ok(slices)
+    }
+
     /// Ends the loans of a return, with its changes if the group has them all. After an error nothing has changed.
     pub fn take_back(&mut self, returned: &LoanReturn) -> Result<(), StoreError> {
         self.begin_batch();
         let lender = self.pending.loans().lender();
         if !returned.changes.is_empty() && returned.loans.iter().all(|loan| lender.has(loan)) {
-            let changes = decode(&returned.changes)?;
-            let is_skipped = self.shared.settings.planted.has(planted::Bug::UnindexedReturn);
-            let cause = if is_skipped { Cause::Conversion } else { Cause::Return };
-            self.pending.write(self.state, cause, |view| apply(view, changes))?;
+            self.write_returned(decode(&returned.changes)?)?;
         }
         let (loans, effects) = self.pending.loans_and_effects();
         loans.take_back(returned, effects);

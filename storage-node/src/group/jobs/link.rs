@@ -1,7 +1,7 @@
 //! The connection between a job's thread and the evaluator of its group.
 //!
 //! A job has one parcel under way at a time, and waits with the next until that is applied. In the simulation it runs on the
-//! evaluator's own thread, so that it cannot wait, and all its parcels queue up.
+//! evaluator's own thread, so that it cannot wait. All its parcels then queue up, and it runs again whenever it has lacked records.
 
 use std::{
     collections::VecDeque,
@@ -13,6 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
+use proto::v1::{LoanRead, LoanRecords};
 use tokio::time::Instant;
 
 use crate::group::{
@@ -45,6 +46,11 @@ struct Exchange {
     /// True from the sending of a parcel until it is applied.
     is_awaited: bool,
     snapshot: Option<GroupState>,
+    /// The request for borrowed records that the evaluator has yet to send, and true until it is answered.
+    read: Option<LoanRead>,
+    lacks_records: bool,
+    /// The answered requests. Only a job without a thread keeps them.
+    answers: Vec<(LoanRead, LoanRecords)>,
 }
 
 pub struct Link {
@@ -57,20 +63,20 @@ pub struct Link {
     is_killed: AtomicBool,
     pub script: Mutex<Option<RunningScript>>,
     exchange: Mutex<Exchange>,
-    applied: Condvar,
+    answered: Condvar,
 }
 
 impl Link {
     pub fn new(id: u64, has_thread: bool, control: Arc<Control>) -> Arc<Self> {
-        let (is_cancelled, is_killed, script, exchange, applied) = Default::default();
-        Arc::new(Self { id, has_thread, control, is_cancelled, is_killed, script, exchange, applied })
+        let (is_cancelled, is_killed, script, exchange, answered) = Default::default();
+        Arc::new(Self { id, has_thread, control, is_cancelled, is_killed, script, exchange, answered })
     }
 
     /// Makes the job end as soon as it can, because nobody takes its result.
     pub fn cancel(&self) {
         let _exchange = self.exchange.lock();
         self.is_cancelled.store(true, Relaxed);
-        self.applied.notify_one();
+        self.answered.notify_one();
     }
 
     #[inline]
@@ -97,7 +103,7 @@ impl Link {
     pub fn send(&self, records: Bytes, needs_snapshot: bool) -> Option<GroupState> {
         let must_wait = |exchange: &mut Exchange| exchange.is_awaited && !self.is_cancelled();
         let mut exchange = self.exchange.lock();
-        self.applied.wait_while(&mut exchange, must_wait);
+        self.answered.wait_while(&mut exchange, must_wait);
         if self.is_cancelled() {
             return None;
         }
@@ -105,9 +111,39 @@ impl Link {
         exchange.is_awaited = self.has_thread;
         self.wake_evaluator();
         if needs_snapshot {
-            self.applied.wait_while(&mut exchange, must_wait);
+            self.answered.wait_while(&mut exchange, must_wait);
         }
         exchange.snapshot.take()
+    }
+
+    /// Waits for records of a borrowed key. Returns `None` if the job is cancelled, or has no thread and must run again.
+    pub fn fetch(&self, read: LoanRead) -> Option<LoanRecords> {
+        let mut exchange = self.exchange.lock();
+        if let Some((_, records)) = exchange.answers.iter().find(|(earlier, _)| *earlier == read) {
+            return Some(records.clone());
+        }
+        (exchange.read, exchange.lacks_records) = (Some(read), true);
+        self.wake_evaluator();
+        if !self.has_thread {
+            return None;
+        }
+        self.answered.wait_while(&mut exchange, |it| it.lacks_records && !self.is_cancelled());
+        exchange.answers.pop().map(|(_, records)| records)
+    }
+
+    pub fn take_read(&self) -> Option<LoanRead> {
+        self.exchange.lock().read.take()
+    }
+
+    pub fn lacks_records(&self) -> bool {
+        self.exchange.lock().lacks_records
+    }
+
+    pub fn supply(&self, read: LoanRead, records: LoanRecords) {
+        let mut exchange = self.exchange.lock();
+        exchange.answers.push((read, records));
+        exchange.lacks_records = false;
+        self.answered.notify_one();
     }
 
     pub fn take_parcel(&self) -> Option<Parcel> {
@@ -118,6 +154,6 @@ impl Link {
     pub fn confirm(&self, snapshot: Option<GroupState>) {
         let mut exchange = self.exchange.lock();
         (exchange.is_awaited, exchange.snapshot) = (false, snapshot);
-        self.applied.notify_one();
+        self.answered.notify_one();
     }
 }

@@ -66,12 +66,23 @@ pub struct Misses {
 impl Misses {
     #[inline]
     pub fn any(&self) -> bool {
-        !self.keys.is_empty() || !self.gaps.is_empty() || self.breadth.get() != Breadth::None
+        self.has_keys() || self.has_gaps()
     }
 
     /// Returns true if the attempt has missed records of a key that the home holds.
+    #[inline]
     pub fn has_gaps(&self) -> bool {
         !self.gaps.is_empty()
+    }
+
+    /// Returns true if the attempt has missed more than records of the keys that are at hand.
+    #[inline]
+    pub fn has_keys(&self) -> bool {
+        !self.keys.is_empty() || self.breadth.get() != Breadth::None
+    }
+
+    pub(super) fn take_only_gap(&mut self) -> Option<Gap> {
+        (self.has_gaps() && !self.has_keys()).then(|| std::mem::take(self).gaps.pop())?
     }
 
     pub(super) fn add_gap(&mut self, gap: Gap) {
@@ -175,6 +186,7 @@ impl Loans {
         let is_at_hand = match self.access {
             Access::Unchecked => true,
             Access::Instant => self.is_own(name),
+            Access::Ordinary if self.is_of_job => self.is_own(name) || self.home.loan_of(name).is_some(),
             Access::Ordinary => {
                 let is_lent = self.lender.home_of(name).is_some() && !self.planted.has(Bug::LentKeyIsUsed);
                 self.is_own(name) && !is_lent && !self.wait_queue.is_firmly_claimed(name)

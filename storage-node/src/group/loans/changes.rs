@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 use commands::wire::{Malformed, put_bytes, put_varint, take_bytes, take_varint};
-use datatypes::{DatabaseMap, WideChange, database::DATABASES_MAX, varint};
+use datatypes::{DatabaseMap, WideChange, database::DATABASES_MAX, key, varint};
 
 use crate::group::store::memory::{Hidden, Key, Layer, Value};
 
@@ -51,21 +51,83 @@ impl ReturnedChanges {
 
     pub fn decode(encoded: &[u8]) -> Result<Self, Malformed> {
         let rest = &mut { encoded };
+        let mut changes = Self::take_beginning(rest)?;
+        while !rest.is_empty() {
+            changes.records.push(take_record(rest)?.into());
+        }
+        Ok(changes)
+    }
+
+    /// Decodes all that precedes the records.
+    fn take_beginning(rest: &mut &[u8]) -> Result<Self, Malformed> {
         let take = |rest: &mut &[u8]| take_bytes(rest).map(Bytes::copy_from_slice);
         let mut changes = Self { flushed: varint::take(rest).ok_or(Malformed)?, ..Self::default() };
         changes.swaps = take_bytes(rest)?.as_chunks().0.iter().map(|&[a, b]| (a, b)).collect();
         for _ in 0..take_varint(rest)? {
             changes.ranges.push((take(rest)?, take(rest)?));
         }
-        while !rest.is_empty() {
-            let name = take(rest)?;
-            let kind = take_varint(rest)?;
-            let number = if kind == 2 { Some(varint::take(rest).ok_or(Malformed)?) } else { None };
-            let value = if kind == 0 { None } else { Some(take(rest)?) };
-            changes.records.push(ReturnedRecord { name, value, number });
-        }
         let is_valid = changes.swaps.iter().all(|&(a, b)| a.max(b) < DATABASES_MAX);
         is_valid.then_some(changes).ok_or(Malformed)
+    }
+}
+
+/// The name, the value and the number of an encoded record.
+type Fields<'a> = (&'a [u8], Option<&'a [u8]>, Option<u64>);
+
+fn take_record<'a>(rest: &mut &'a [u8]) -> Result<Fields<'a>, Malformed> {
+    let name = take_bytes(rest)?;
+    let kind = take_varint(rest)?;
+    let number = if kind == 2 { Some(varint::take(rest).ok_or(Malformed)?) } else { None };
+    Ok((name, if kind == 0 { None } else { Some(take_bytes(rest)?) }, number))
+}
+
+impl From<Fields<'_>> for ReturnedRecord {
+    fn from((name, value, number): Fields<'_>) -> Self {
+        Self { name: Bytes::copy_from_slice(name), value: value.map(Bytes::copy_from_slice), number }
+    }
+}
+
+/// The changes of a long return that its lender has yet to write. The deleted ranges come first, and the head records last, so that
+/// the indexes are updated from whole values.
+#[derive(Clone)]
+pub struct Slices {
+    ranges: Vec<(Bytes, Bytes)>,
+    /// The encoded records that are yet to be searched for parts, and for head records.
+    left: [Bytes; 2],
+}
+
+impl Slices {
+    /// Returns `None` unless there are more than `records_max` records, and no change concerns whole databases.
+    pub fn of(encoded: &Bytes, records_max: usize) -> Option<Self> {
+        let rest = &mut &encoded[..];
+        let ReturnedChanges { flushed, ranges, swaps, .. } = ReturnedChanges::take_beginning(rest).ok()?;
+        let records = encoded.slice_ref(rest);
+        let is_long = (0..=records_max).all(|_| take_record(rest).is_ok());
+        (is_long && flushed == 0 && swaps.is_empty())
+            .then(|| Self { ranges, left: [records.clone(), records] })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.left.iter().all(Bytes::is_empty)
+    }
+
+    /// Returns the next changes, which end at the first of the two limits.
+    pub fn take(&mut self, records_max: usize, bytes_max: usize) -> Result<ReturnedChanges, Malformed> {
+        let mut changes =
+            ReturnedChanges { ranges: std::mem::take(&mut self.ranges), ..ReturnedChanges::default() };
+        let mut bytes = 0;
+        for (left, takes_parts) in self.left.iter_mut().zip([true, false]) {
+            let rest = &mut &left[..];
+            while !rest.is_empty() && changes.records.len() < records_max && bytes < bytes_max {
+                let record @ (name, value, _) = take_record(rest)?;
+                if key::parse_part(name).is_some() == takes_parts {
+                    bytes += name.len() + value.map_or(0, <[u8]>::len);
+                    changes.records.push(record.into());
+                }
+            }
+            *left = left.slice_ref(rest);
+        }
+        Ok(changes)
     }
 }
 
@@ -185,6 +247,25 @@ mod tests {
     use test_kit::fuzzer::{Fuzzer, concat, part};
 
     use super::*;
+
+    #[test]
+    fn slices_have_the_ranges_first_and_the_head_records_last() {
+        let head = key::head(0, b"k");
+        let part = |at: u8| Bytes::from([&key::parts(&head, 7).from[..], &[at]].concat());
+        let record = |name| ReturnedRecord { name, value: Some("v".into()), number: None };
+        let records = [head.clone(), part(1), part(2), part(3)].map(record).into();
+        let changes =
+            ReturnedChanges { ranges: vec![(part(0), part(9))], records, ..ReturnedChanges::default() };
+        assert!(Slices::of(&changes.encode(), 4).is_none());
+        let mut slices = Slices::of(&changes.encode(), 3).unwrap();
+        let mut take = || {
+            let slice = slices.take(2, 100).unwrap();
+            (slice.ranges.len(), Vec::from_iter(slice.records.into_iter().map(|record| record.name)))
+        };
+        assert_eq!([take(), take()], [(1, vec![part(1), part(2)]), (0, vec![part(3), head.clone()])]);
+        assert!(slices.take(2, 100).unwrap().records.is_empty() && slices.is_empty());
+        assert!(Slices::of(&ReturnedChanges { flushed: 1, ..changes }.encode(), 3).is_none());
+    }
 
     #[test]
     fn fuzz_changes() {

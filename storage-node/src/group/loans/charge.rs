@@ -46,7 +46,7 @@ pub(super) struct Charge {
 }
 
 /// Returns true if a command needs only the outlines of its keys.
-fn is_blind(id: Id, args: &[&[u8]]) -> bool {
+pub fn is_blind(id: Id, args: &[&[u8]]) -> bool {
     let reads =
         |option: &[u8]| ["GET", "IFEQ", "IFNE", "IFDEQ", "IFDNE"].into_iter().any(|it| is(option, it));
     match id {

@@ -31,6 +31,13 @@ enum Cause {
     Occupied(GroupId),
 }
 
+fn down(group: GroupId, done: &str) -> String {
+    format!(
+        "CLUSTERDOWN Group {group} has not {done} a key of the command in time, because no leader answers \
+         for it: see `miraft doctor`"
+    )
+}
+
 /// The statuses that a leader has received and owes.
 #[derive(Default)]
 pub struct Statuses {
@@ -152,12 +159,6 @@ impl Loans {
         directory: &Directory,
         now: Instant,
     ) -> Reply {
-        let down = |group: GroupId, done: &str| {
-            format!(
-                "CLUSTERDOWN Group {group} has not {done} a key of the command in time, because no leader answers \
-                 for it: see `miraft doctor`"
-            )
-        };
         Reply::error(match missing.filter_map(|name| self.cause(name, directory, now)).min() {
             Some(Cause::SilentLender(lender)) => down(lender, "lent"),
             Some(Cause::SilentHome(home)) => down(home, "returned"),
@@ -169,6 +170,13 @@ impl Loans {
             None => "TRYAGAIN Earlier commands have kept the keys of this one until its deadline: try again"
                 .to_owned(),
         })
+    }
+
+    /// Returns the error of a job that has waited for a silent lender for this long.
+    pub fn failure_of_job(&self, job: u64, wait: Duration, now: Instant) -> Option<Reply> {
+        let (lender, since) = self.home.awaited_by_job(job)?;
+        (now >= since + wait && self.status_of(lender, now).is_none())
+            .then(|| Reply::error(down(lender, "sent")))
     }
 
     /// Notes that a long script has held up the group, or one of its lenders, and may do so again within this time.

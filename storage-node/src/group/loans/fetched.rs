@@ -13,18 +13,22 @@ use crate::group::store::{
     memory::{Found, Layer},
 };
 
+/// The memory that a record takes besides its key and its value.
+const PAIR_BYTES: usize = 112;
+
 /// A part of another group's store, as it was when it was lent.
 #[derive(Default)]
 pub struct Fetched {
     pairs: BTreeMap<Bytes, Bytes>,
     /// The end of each complete range, by its start. The ranges neither overlap nor touch.
     complete: BTreeMap<Bytes, Bytes>,
+    bytes: usize,
 }
 
 impl Fetched {
     /// Adds all records of `from <= key < to`.
     pub fn add(&mut self, mut from: Bytes, mut to: Bytes, pairs: impl Iterator<Item = (Bytes, Bytes)>) {
-        self.pairs.extend(pairs);
+        self.pairs.extend(pairs.inspect(|(key, value)| self.bytes += key.len() + value.len() + PAIR_BYTES));
         while let Some((start, end)) =
             self.complete.range(..=to.clone()).next_back().filter(|(_, end)| **end >= from)
         {
@@ -34,6 +38,34 @@ impl Fetched {
             from = from.min(start);
         }
         self.complete.insert(from, to);
+    }
+
+    /// Returns about the memory of the records.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn is_one_range(&self) -> bool {
+        self.complete.len() == 1
+    }
+
+    /// Returns true if the keys on one side of a bound are known.
+    pub fn borders_on(&self, bound: &[u8]) -> bool {
+        self.complete_before(bound).or_else(|| self.complete_after(bound)).is_some()
+    }
+
+    /// Returns the widest bounds within `limits` between which, and on either side of `bound`, no record is known.
+    pub fn gap_around<'a>(
+        &'a self,
+        bound: &'a [u8],
+        (from, to): (&'a [u8], &'a [u8]),
+    ) -> (&'a [u8], &'a [u8]) {
+        let before = self.complete.range::<[u8], _>((Unbounded, Excluded(bound))).next_back();
+        let after = self.complete.range::<[u8], _>((Included(bound), Unbounded)).next();
+        (
+            before.map_or(from, |(_, end)| from.max(end).min(bound)),
+            after.map_or(to, |(start, _)| to.min(start)),
+        )
     }
 
     /// Returns the value of a key, or `None` if that is not known.
@@ -153,6 +185,9 @@ mod tests {
         }
         assert_eq!(fetched.lacking(&[2], &[10], 2), Some(vec![(byte(5), byte(7)), (byte(9), byte(10))]));
         assert_eq!(fetched.lacking(&[0], &[10], 2), None);
+        let around = |bound: &'static [u8]| fetched.gap_around(bound, (&[0], &[20]));
+        assert_eq!([around(&[5]), around(&[6]), around(&[7])], [(&[5][..], &[7][..]); 3]);
+        assert_eq!([&[5], &[6], &[7]].map(|bound| fetched.borders_on(bound)), [true, false, true]);
         written.set(&[2], Value::DELETED, 0);
         written.set(&[3, 0], Value::copy_of(b"new"), 0);
         let scanned = |span| {

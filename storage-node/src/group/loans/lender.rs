@@ -1,8 +1,10 @@
 //! The lender's side of loans: the keys that the group has lent, and the requests that wait for a key.
 //!
 //! ```text
-//! FF 0F name  →  home:u64le  request:u64le  id:u64le
+//! FF 0F name  →  home:u64le  request:u64le  id:u64le  [01]
 //! ```
+//!
+//! The last byte marks a loan whose return may be partly written.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,6 +49,10 @@ impl Loan {
         now >= self.since + timeouts.stuck()
     }
 
+    fn encode(&self) -> [[u8; 8]; 3] {
+        [self.home.0, self.request, self.id].map(u64::to_le_bytes)
+    }
+
     fn name(&self, key: &Bytes) -> LoanName {
         LoanName { key: key.clone(), request: self.request, id: self.id }
     }
@@ -65,6 +71,8 @@ struct WaitingRequest {
 #[derive(Default)]
 pub struct Lender {
     loans: BTreeMap<Bytes, Loan>,
+    /// The lent keys whose returns may be partly written.
+    changing: BTreeSet<Bytes>,
     /// The requests for each key. No list is empty.
     requests: BTreeMap<Bytes, SmallVec<WaitingRequest, 1>>,
     pub(super) changed: Changed,
@@ -86,19 +94,22 @@ impl Lender {
     pub fn load(&mut self, state: &GroupState, now: Instant) -> Result<(), EngineError> {
         let range = System::Loan.range();
         let mut loans = BTreeMap::new();
+        let mut changing = BTreeSet::new();
         state.scan(
             &Layer::<()>::default(),
             Span::forward(&range.from, &range.to),
             &mut |stored, value| {
-                if let &[home, request, id] = value.as_chunks().0 {
+                if let (&[home, request, id], mark) = value.as_chunks() {
                     let [home, request, id] = [home, request, id].map(u64::from_le_bytes);
                     let loan = Loan::new(GroupId(home), request, id, now);
-                    loans.insert(Bytes::copy_from_slice(&stored[range.from.len()..]), loan);
+                    let name = Bytes::copy_from_slice(&stored[range.from.len()..]);
+                    changing.extend(mark.first().map(|_| name.clone()));
+                    loans.insert(name, loan);
                 }
                 ControlFlow::Continue(())
             },
         )?;
-        self.loans = loans;
+        (self.loans, self.changing) = (loans, changing);
         Ok(())
     }
 
@@ -239,10 +250,28 @@ impl Lender {
         }
     }
 
+    /// Returns true if the return of any loan may be partly written.
+    #[inline]
+    pub fn has_changing(&self) -> bool {
+        !self.changing.is_empty()
+    }
+
+    pub(super) fn is_changing(&self, name: &[u8]) -> bool {
+        self.changing.contains(name)
+    }
+
+    pub(super) fn begin_changes(&mut self, name: &LoanName, effects: &mut EffectsBuilder) {
+        if let Some(loan) = self.loans.get(&name.key) {
+            effects.put(&record_key(&name.key), &[loan.encode().as_flattened(), &[1]].concat());
+            self.changing.insert(name.key.clone());
+        }
+    }
+
     /// Ends a loan, if it is the named one.
     pub fn end(&mut self, name: &LoanName, effects: &mut EffectsBuilder) {
         if self.has(name) {
             self.loans.remove(&name.key);
+            self.changing.remove(&name.key);
             self.changed.note(&name.key);
             effects.delete(&record_key(&name.key));
         }
@@ -323,10 +352,7 @@ impl Lender {
             }
             let loan =
                 Loan { bytes_max: request.bytes_max, ..Loan::new(request.home, request.id, ids.next(), now) };
-            effects.put(
-                &record_key(name),
-                [loan.home.0, loan.request, loan.id].map(u64::to_le_bytes).as_flattened(),
-            );
+            effects.put(&record_key(name), loan.encode().as_flattened());
             lent.push((loan.home, loan.name(name)));
             assert!(self.loan_of_all().is_none(), "no key is lent beside its whole group");
             let earlier = self.loans.insert(name.clone(), loan);

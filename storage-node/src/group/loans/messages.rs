@@ -2,13 +2,13 @@
 
 use datatypes::key;
 use proto::v1::{
-    LoanAwait, LoanLend, LoanName, LoanRead, LoanRecords, LoanRequest, LoanReturn, LoanScript,
+    LoanAwait, LoanLend, LoanName, LoanRead, LoanRecall, LoanRecords, LoanRequest, LoanReturn, LoanScript,
     loan_message::Body,
 };
 use tokio::time::Instant;
 use topology::GroupId;
 
-use super::{Directory, Loans, Misses, Outbox, group_named_by};
+use super::{Directory, Loans, Misses, Outbox, Ticket, group_named_by};
 use crate::group::store::effects::EffectsBuilder;
 
 /// The circumstances in which a message arrives.
@@ -31,6 +31,10 @@ pub enum Task {
     TakeBack(LoanReturn),
     Await(LoanAwait),
     Relay(LoanScript),
+    /// The records answer this request of a job.
+    Supply(u64, LoanRead, LoanRecords),
+    /// A job must begin again, because it has lost a key, or a move needs that.
+    Restart(u64),
 }
 
 /// Returns the request that a loan answers.
@@ -75,6 +79,18 @@ impl Loans {
                 self.home.lent(from, lend, &mut self.outbox);
                 self.note_awaited(awaited, is_reserved, time_ms);
             }
+            Body::Decline(request) if let Some(job) = self.home.job_with(&request.key, request.id) => {
+                return Some(Task::Restart(job));
+            }
+            Body::Recall(LoanRecall { loan: Some(loan), ticket })
+                if Ticket::decode(ticket) == Ticket::OLDEST
+                    && let Some(job) = self.home.job_with(&loan.key, loan.request) =>
+            {
+                return Some(Task::Restart(job));
+            }
+            Body::Records(records) if let Some((job, read)) = self.home.take_read_of_job(&records) => {
+                return Some(Task::Supply(job, read, records));
+            }
             Body::Decline(request) => {
                 self.home.declined(&request, groups, (&mut self.ids, &mut self.outbox), now)
             }
@@ -104,6 +120,11 @@ impl Loans {
     /// Takes the records for which the suspended script waits.
     pub fn receive_awaited(&mut self, records: Vec<LoanRecords>) {
         records.into_iter().for_each(|records| self.home.add_awaited(records));
+    }
+
+    /// Records that the changes of a return are about to be written in several entries.
+    pub fn begin_changes(&mut self, returned: &LoanReturn, effects: &mut EffectsBuilder) {
+        returned.loans.iter().for_each(|loan| self.lender.begin_changes(loan, effects));
     }
 
     /// Ends the loans of a return whose changes are in the pending entry.

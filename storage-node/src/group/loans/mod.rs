@@ -6,7 +6,7 @@
 //! - A lender neither reads, writes, expires, evicts nor gives away a lent key, except to answer its home. Only a search
 //!   reads the lender's copy, if the key was lent after it arrived, and a read at one instant, which also sees the key's return.
 //! - A loan ends only by a return with its id, and never by a timeout.
-//! - A closed request never reopens, and a home uses a key only while its request is open.
+//! - A closed request never reopens, and a home uses a key only while its request is open or a job has its loan.
 //! - A command's effects, reply and stored returns are in one entry.
 //! - A run that claims another group whole claims no single key of another group, whose loan would keep that group from coming.
 //! - The oldest run loses no key unless it steps aside, so there is no deadlock and no starvation.
@@ -21,6 +21,7 @@ mod fetched;
 mod guesses;
 mod holds;
 mod home;
+mod jobs;
 mod lender;
 mod messages;
 mod pass;
@@ -47,8 +48,10 @@ use topology::{GroupId, Slot, SlotSet, moves::MovePhase};
 pub use self::{
     attempt::{Access, Breadth, Misses},
     bundles::{Bookings, Selection, Verdicts},
+    charge::is_blind,
     holds::{Holds, KeySet, Use},
-    home::{Detail, Home},
+    home::{Detail, Gap, Home},
+    jobs::BORROWED_MAX,
     lender::Lender,
     messages::{Arrival, Task},
     reserved::Reserved,
@@ -184,6 +187,8 @@ pub struct Loans {
     ids: Ids,
     outbox: Outbox,
     statuses: delays::Statuses,
+    /// True if these are the loans in the overlay of a job.
+    is_of_job: bool,
     /// The run that is being executed.
     turn: Option<RunTurn>,
     /// The keys that the current command may use, and those that it has missed.

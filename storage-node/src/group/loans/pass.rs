@@ -112,6 +112,8 @@ impl Loans {
             self.home.store_returns(effects, (&mut self.ids, &mut self.outbox), now);
             effects.borrowed_bytes = 0;
             self.borrow(directory, now);
+            // A job may have waited for this.
+            self.is_due |= !self.wait_queue.is_empty();
         }
         has_changes
     }

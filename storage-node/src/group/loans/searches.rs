@@ -1,7 +1,8 @@
 //! The loans for which a search waits (ADR 93).
 //!
 //! A home answers its client before the lender has the changes. So a search waits for the covered keys that were lent or booked
-//! when it arrived. Of a key that was lent later, it reads the lender's copy, which was current after its arrival.
+//! when it arrived. Of a key that was lent later, it reads the lender's copy, which was current after its arrival,
+//! unless the return is partly written.
 //!
 //! A search in a script or transaction holds all groups instead. It gets each lender's reply like a record that the home lacks.
 
@@ -66,7 +67,11 @@ impl Loans {
         };
         let mut missed = Vec::new();
         let mut is_all_lent = false;
-        for (name, ..) in self.lender.loans().filter(|(.., since)| *since <= arrived_at) {
+        for (name, ..) in self
+            .lender
+            .loans()
+            .filter(|(name, _, since)| *since <= arrived_at || self.lender.is_changing(name))
+        {
             is_all_lent |= group_named_by(name).is_some();
             missed.extend(
                 key::parse_head(name).filter(|it| it.db == 0 && is_needed(it.key)).map(|_| name.clone()),

@@ -58,6 +58,8 @@ pub struct RunTurn {
     /// True if the lender of a claimed key has no room for writes.
     pub is_out_of_memory: bool,
     pub is_disk_full: bool,
+    /// True if the run's commands are stopped when they prove to be long.
+    pub suits_job: bool,
     pub(super) waiting: RecordWait,
     /// The lists from which the keys of a wide run are guessed.
     pub(super) lists: Lists,
@@ -333,6 +335,7 @@ impl Loans {
         let (is_out_of_memory, is_disk_full) = room.fold((false, false), |a, b| (a.0 || b.0, a.1 || b.1));
         self.misses = Misses::default();
         let window = self.window();
+        let suits_job = self.suits_job(ticket);
         let run = self.wait_queue.run_mut(ticket);
         if run.discoveries >= 2 {
             run.kept_time.get_or_insert(time + Duration::from_micros(ticket.id % 1000));
@@ -352,6 +355,7 @@ impl Loans {
             kept_time,
             is_out_of_memory,
             is_disk_full,
+            suits_job,
             waiting,
             lists,
         });

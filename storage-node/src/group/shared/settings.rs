@@ -12,6 +12,8 @@ const OTHER_BATCHES_BYTES: usize = 12 << 20;
 /// The bytes of a job's slice for each unit of `short_work`, and their limit. A piece of a reply must fit into one chunk.
 const SLICE_BYTES_PER_UNIT: u64 = 64;
 const SLICE_BYTES_MAX: u64 = 1 << 20;
+/// The units of work that writing a returned record counts as.
+const UNITS_PER_RECORD: u64 = 8;
 
 /// The settings of a replica, which do not change while it runs.
 pub struct Settings {
@@ -62,5 +64,10 @@ impl Settings {
                 as usize,
             planted,
         }
+    }
+
+    /// Returns the most records of a return that are written in one step.
+    pub fn slice_records(&self) -> usize {
+        (self.short_work / UNITS_PER_RECORD).max(1) as usize
     }
 }

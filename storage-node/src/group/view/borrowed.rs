@@ -11,7 +11,7 @@ use datatypes::{
 };
 use topology::{SLOT_COUNT, Slot};
 
-use super::{Scope, Undo, View};
+use super::{Overlay, READ_BYTES_PER_UNIT, Scope, Undo, View};
 use crate::group::{
     loans::{Access, Breadth, Detail, Use, changes},
     store::{Direction, Span},
@@ -62,8 +62,6 @@ impl View<'_> {
     }
 
     fn borrowed_name(&self, stored: &[u8]) -> Bytes {
-        // A job cannot borrow.
-        self.overlay.meter.lift();
         if self.overlay.loans.home().has_changes() {
             self.depend_on(self.progress.entry_seq);
         }
@@ -99,7 +97,14 @@ impl View<'_> {
         detail: Detail,
     ) -> Result<Option<Bytes>, StoreError> {
         let name = self.borrowed_name(stored);
-        let value = self.overlay.loans.get(&name, detail)?;
+        let mut value = self.overlay.loans.get(&name, detail)?;
+        while let Some(gap) = self.overlay.loans.take_gap() {
+            self.fetch(&gap)?;
+            value = self.overlay.loans.get(&name, detail)?;
+        }
+        if !self.overlay.meter.spend(value.as_ref().map_or(0, Bytes::len) / READ_BYTES_PER_UNIT) {
+            return self.fail_overfull();
+        }
         let Renumbering { from, to } = self.outward();
         value.map(|value| Renumbering { from: to, to: from }.value(stored, value)).transpose()
     }
@@ -125,8 +130,7 @@ impl View<'_> {
             }
         }
         let bytes = 2 * name.len() + value.map_or(0, Bytes::len);
-        self.progress.overfull |=
-            !self.effects.has_room(bytes) || !self.batch_has_room(bytes) || self.quota.is_used_up();
+        self.admit_write(bytes);
         if !self.progress.overfull || value.is_none() {
             let renumbered =
                 |value: &Bytes| self.outward().value(stored, value.clone()).unwrap_or_else(|_| value.clone());
@@ -231,17 +235,32 @@ impl View<'_> {
         if self.progress.overfull || self.quota.is_used_up() {
             return self.fail_overfull();
         }
-        let from = self.borrowed_name(span.from);
-        let to = self.borrowed_name(span.to);
+        let mut from = self.borrowed_name(span.from);
+        let mut to = self.borrowed_name(span.to);
         let db = loan.map_or_else(|| span.from[2], |(_, db)| db);
         let listed = loan.map(|(loan, _)| (loan, self.borrowed_name(&[0, 0, db])[2]));
-        self.overlay.loans.scan(listed, Span { from: &from, to: &to, ..span }, &mut |name, value| match name
-            [2]
-            == db
-        {
-            true => visit(name, value),
-            false => visit(&key::in_database(name, db), value),
-        })
+        loop {
+            let Overlay { loans, meter, .. } = &mut *self.overlay;
+            let mut is_over_limit = false;
+            let scanned = loans.scan(listed, Span { from: &from, to: &to, ..span }, &mut |name, value| {
+                is_over_limit =
+                    self.quota.is_used_up() || !meter.spend(1 + value.len() / READ_BYTES_PER_UNIT);
+                match name[2] == db {
+                    _ if is_over_limit => ControlFlow::Break(()),
+                    true => visit(name, value),
+                    false => visit(&key::in_database(name, db), value),
+                }
+            });
+            if is_over_limit {
+                return self.fail_overfull();
+            }
+            let Some(gap) = loans.take_gap() else { return scanned };
+            self.fetch(&gap)?;
+            match span.direction {
+                Direction::Forward => from = gap.range.from,
+                Direction::Backward => to = gap.range.to,
+            }
+        }
     }
 
     /// Scans slots of several groups. Of other groups it shows only the head records of the database in which it begins,

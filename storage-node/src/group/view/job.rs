@@ -13,7 +13,7 @@ use crate::{
     engine::EngineError,
     group::{
         jobs::{Link, Stage, records::Slice},
-        loans::{KeySet, Loans},
+        loans::{Gap, KeySet, Loans},
         store::{
             Direction, Span,
             memory::{Found, Key, Layer},
@@ -24,6 +24,9 @@ use crate::{
 
 /// The bytes that the scans of a job bring into the block cache, so that a long one does not displace what others need.
 const CACHED_BYTES_MAX: usize = 4 << 20;
+/// The least bytes of borrowed records that a job asks for, and the divisor of its memory that gives the most that it keeps.
+const READ_BYTES_MIN: usize = 1 << 10;
+const BORROWED_DIVISOR: u64 = 4;
 /// The most accesses to keys that a job reports.
 const ACCESSES_MAX: usize = 1024;
 
@@ -36,6 +39,8 @@ pub struct Job {
     /// The place for the parts of new values; `None` if the job only reads.
     pub stage: Option<Stage>,
     pub(super) search_timeout: Duration,
+    /// The bytes of borrowed records that the job asks for at once.
+    read_bytes: usize,
     accesses: Vec<Access>,
     /// The hashes of the keys that a job has used which writes, and holds all keys.
     pub used_keys: Option<HashSet<u64>>,
@@ -43,11 +48,12 @@ pub struct Job {
 }
 
 impl Job {
-    pub fn new(link: Arc<Link>, stage: Option<Stage>, search_timeout: Duration) -> Self {
+    pub fn new(link: Arc<Link>, stage: Option<Stage>, search_timeout: Duration, slice_bytes: usize) -> Self {
         Self {
             link,
             stage,
             search_timeout,
+            read_bytes: (slice_bytes / 4).max(READ_BYTES_MIN),
             accesses: Vec::new(),
             used_keys: None,
             cached_bytes: Cell::new(0),
@@ -107,6 +113,25 @@ impl View<'_> {
     #[inline]
     pub(super) fn stage(&mut self) -> Option<&mut Stage> {
         self.overlay.job.as_mut()?.stage.as_mut()
+    }
+
+    /// Waits for the borrowed records that a job lacks.
+    pub(super) fn fetch(&mut self, gap: &Gap) -> Result<(), StoreError> {
+        let Overlay { job, loans, meter, .. } = &mut *self.overlay;
+        let job = job.as_ref().expect("only a job waits for records");
+        let kept_max = (self.progress.rules.limits.command_bytes / BORROWED_DIVISOR) as usize;
+        // The messages are allocated by one thread and freed by another, so the allocator's counters would be wrong.
+        let usage = self.quota.usage();
+        let growth = meter
+            .spend(1)
+            .then(|| loans.fill(gap, (job.read_bytes, kept_max), |read| job.link.fetch(read)))
+            .flatten();
+        self.quota.exempt_since(usage.wrapping_add_signed(growth.unwrap_or(0) as i64));
+        if growth.is_none() {
+            meter.stop(Stop::Cancelled);
+            return self.fail_overfull();
+        }
+        Ok(())
     }
 
     /// Notes the use of a record by a job.

@@ -228,6 +228,12 @@ impl Pending {
         self.overlay.loans.holds()
     }
 
+    /// Returns true if the changes of a job or of a return are partly written.
+    #[inline]
+    pub fn has_half_changed_keys(&self) -> bool {
+        self.holds().has_exclusive() || self.overlay.loans.lender().has_changing()
+    }
+
     pub fn has_lent(&self) -> bool {
         self.overlay.loans.lender().has_loans()
     }

@@ -80,15 +80,18 @@ async fn values_that_are_too_large_to_borrow_can_be_deleted_and_stop_no_pipeline
     })
     .await;
     let mut client = cluster.connect().await;
-    let keys = Vec::from_iter((0..600).map(|number| format!("key{number}")));
+    // A job borrows fewer keys than these, and a command that is no job holds all of its records in memory.
+    let keys = Vec::from_iter((0..1800).map(|number| format!("key{number}")));
     for some in keys.chunks(50) {
         send_all(&mut client, some.iter().map(|key| format!("SET {key} {}", "v".repeat(15_000)))).await;
     }
+    play(&mut client, &format!("BITOP OR {{b}}some {} => 15000\nDEL {{b}}some => 1", keys[..600].join(" ")))
+        .await;
     let [union, delete] = ["BITOP OR all", "DEL"].map(|start| format!("{start} {}", keys.join(" ")));
     let mut replies = pipe(&mut client, &["INCR b", &union, "INCR c", &delete, "INCR b"]).await;
     let refusal = replies.remove(1);
     assert!(refusal.contains("command_memory_bytes"), "{refusal}");
-    assert_eq!(replies, ["1", "1", "600", "2"]);
+    assert_eq!(replies, ["1", "1", "1800", "2"]);
     play(&mut client, "DBSIZE => 2").await;
 }
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use commands::{
     GroupCommand, Id, Kind, Merge, ScriptCommand, Spec,
+    keyspec::key_flag,
     wire::{self, Flags},
 };
 use smallvec::SmallVec;
@@ -138,6 +139,20 @@ impl<S> Command<S> {
 
     fn spec(&self) -> Option<&'static Spec> {
         wire::first_id(&self.encoded).and_then(commands::by_id)
+    }
+
+    /// Returns the slot of the last key that the command overwrites.
+    pub fn destination(&self) -> Option<Slot> {
+        let mut last = None;
+        wire::commands(&self.encoded).next()?.ok()?.each_inner(&mut |spec, inner| {
+            let overwritten = spec.keys.iter().filter(|keys| keys.flags & key_flag::OW != 0);
+            last = overwritten
+                .flat_map(|keys| keys.indices(&inner.args))
+                .last()
+                .map(|at| slot_of(inner.args[at]))
+                .or(last);
+        });
+        last
     }
 
     /// Returns true if the command works on the whole database in the slots that it names, and can do so in several parts.

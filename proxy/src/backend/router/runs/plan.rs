@@ -182,9 +182,9 @@ impl<S: Recipient> Planner<'_, S> {
     }
 
     fn is_exclusive(&self, at: usize, queue: Option<usize>) -> bool {
-        let Command { class, stage, .. } = &self.client.commands[at];
+        let Command { class, stage, entry, .. } = &self.client.commands[at];
         match class {
-            _ if matches!(stage, Stage::Deferred) => true,
+            _ if matches!(stage, Stage::Deferred) || entry.pace != Pace::Usual => true,
             Class::Pinned => queue.is_none(),
             Class::Read | Class::Keyed => self.is_strict(at) || queue.is_none() || self.is_divided(at),
             Class::Wide => true,
@@ -275,11 +275,8 @@ impl<S: Recipient> Planner<'_, S> {
         Ok(())
     }
 
-    /// Sends the first command, which is long, in a batch of its own. It is a job only if it borrows no keys.
+    /// Sends the first command, which is long, in a batch of its own.
     fn send_long(&mut self, queue: Option<usize>) -> Result<(), Stalled> {
-        if queue.is_none() {
-            self.client.commands[0].entry.pace = Pace::Inline;
-        }
         self.client.is_exclusive = true;
         self.send_to_wait_queue(&[(0, queue)])
     }
@@ -392,11 +389,15 @@ impl<S: Recipient> Planner<'_, S> {
         let run = &run[..self.fitting(&run[..length], router.limits.batch_bytes_max_for(&router.routes))];
         let slots: SmallVec<Slot, 16> =
             run.iter().flat_map(|(at, _)| commands[*at].slots.iter().copied()).collect();
-        let chosen = || router.queue_of_slot(self.heat.home_slot(&slots, &router.routes)?).ok();
+        // Only the result in a job's own group may be larger than its memory.
+        let is_job = matches!(commands[0].entry.pace, Pace::Job { .. });
+        let destination = is_job.then(|| commands[0].destination()).flatten();
+        let chosen = || {
+            router.queue_of_slot(destination.or_else(|| self.heat.home_slot(&slots, &router.routes))?).ok()
+        };
         let home = required.or_else(chosen).or_else(|| router.queue_for(commands[0].entry.target, &[]).ok());
         let carrier = self.router.take_carrier(home.ok_or(Stalled)?).ok_or(Stalled)?;
-        let is_counted =
-            self.router.across_groups.is_some() && !matches!(commands[0].entry.pace, Pace::Job { .. });
+        let is_counted = self.router.across_groups.is_some() && !is_job;
         for (at, queue) in run.iter().filter(|(at, _)| is_counted && !commands[*at].is_joined) {
             let is_across = queue.is_none() || matches!(commands[*at].stage, Stage::Deferred);
             *if is_across { &mut self.counts.across_groups } else { &mut self.counts.piped_across_groups } +=
@@ -418,12 +419,12 @@ impl<S: Recipient> Planner<'_, S> {
         assert!(run.is_sorted_by(|one, next| one.0 < next.0), "a run keeps the order of its client");
         let client = &mut *self.client;
         let writes = run.iter().any(|(at, _)| client.commands[*at].entry.write);
-        // A job can neither borrow keys nor be one part of a read.
-        let is_inline = form == Form::Whole
-            && run.iter().any(|&(at, queue)| queue.is_none() || client.commands[at].is_joined);
+        // A job cannot be one part of a read.
+        let is_inline = form == Form::Whole && run.iter().any(|&(at, _)| client.commands[at].is_joined);
         client.has_long &= client.in_flight > 0;
         self.router.submit_run(self.now_ms, queue, writes, |push| {
             for (position, &(at, _)) in run.iter().enumerate() {
+                let is_followed = client.commands.get(at + 1).is_some_and(|next| next.is_joined);
                 let command = &mut client.commands[at];
                 match form {
                     Form::SecondHalf => {
@@ -443,7 +444,11 @@ impl<S: Recipient> Planner<'_, S> {
                         command.stage = Stage::Confirming(reply);
                         Cow::Owned(command.encode_with(wire::FLAG_CONFIRM, Some(stamp)))
                     }
-                    _ if form == Form::FirstHalf => Cow::Owned(command.encode_with(wire::FLAG_STAMP, None)),
+                    _ if form == Form::FirstHalf => {
+                        // By this flag a leader knows that even the first part must not come back as a job.
+                        let joined = if is_followed { wire::FLAG_JOINED } else { 0 };
+                        Cow::Owned(command.encode_with(wire::FLAG_STAMP | joined, None))
+                    }
                     _ => Cow::Borrowed(&command.encoded[..]),
                 };
                 push(entry, &encoded);

@@ -1,7 +1,8 @@
 //! Decides which commands are stopped when they prove to be long, and whether one may begin as a job.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
+use bytes::Bytes;
 use commands::{
     GroupCommand, Id, Spec,
     journal::key_elsewhere,
@@ -16,13 +17,13 @@ use topology::{Feature, slot_of};
 
 use crate::group::{
     execution::{Execution, Step, is_script},
-    loans::{Access, Breadth, KeySet, Use},
+    loans::{Access, BORROWED_MAX, Breadth, KeySet, Use},
     view::{Stop, WRITTEN_BYTES_PER_UNIT},
 };
 
 /// The flags of the commands that only the evaluator executes.
 const EVALUATORS_FLAGS: wire::Flags =
-    wire::FLAG_BLOCK | wire::FLAG_JOINED | wire::FLAG_STAMP | wire::FLAG_CONFIRM | wire::FLAG_IMPORT;
+    wire::FLAG_BLOCK | wire::FLAG_JOINED | wire::FLAG_CONFIRM | wire::FLAG_IMPORT;
 
 /// The answer to a batch that asks to run as a job.
 pub enum Admission {
@@ -38,6 +39,8 @@ pub enum Admission {
 pub struct Admitted {
     /// The keys that the job may use, and that it holds if it writes.
     pub keys: KeySet,
+    /// The head records of those that are of other groups.
+    pub borrowed: Vec<Bytes>,
     /// The keys that it holds instead, by a planted bug.
     pub planted_hold: Option<KeySet>,
     /// The keys that other jobs hold, which a read must not see expire.
@@ -63,8 +66,10 @@ fn suits_job(spec: &Spec) -> bool {
 impl Execution<'_> {
     /// Returns true if the batch's long commands come back as jobs.
     #[inline]
-    pub(in crate::group::execution) fn defers_long(&self) -> bool {
-        self.incoming.batch.defers_long && self.allows_jobs()
+    pub(in crate::group::execution) fn defers_long(&mut self) -> bool {
+        self.incoming.batch.defers_long
+            && self.allows_jobs()
+            && self.pending.loans().turn().is_none_or(|turn| turn.suits_job)
     }
 
     #[inline]
@@ -153,9 +158,17 @@ impl Execution<'_> {
         };
         let mut is_whole = usage == Use::Read && admit_all(self, usage);
         self.pending.loans().forget_misses();
-        let Some(named) = self.admit_named(command, usage) else {
+        let (named, borrowed) = self.admit_named(command, usage);
+        if !borrowed.is_empty() && (!command.may_borrow() || self.incoming.batch.instant.is_some()) {
             return Admission::Refused(Refusal::WrongGroup);
-        };
+        }
+        let loans = self.pending.loans();
+        if borrowed.len() > BORROWED_MAX || !loans.are_lent_singly(&borrowed) {
+            return Admission::Declined;
+        }
+        if !loans.may_hand_over(&borrowed) {
+            return Admission::Missed;
+        }
         let mut time_ms_max = u64::MAX;
         let finds_own_keys =
             named.is_empty() && !is_script(command.id) && command.id != Id::Transaction as u16;
@@ -181,6 +194,7 @@ impl Execution<'_> {
         let is_tracked = command.flags & wire::FLAG_TRACKED != 0;
         Admission::Admitted(Admitted {
             keys: if is_whole { KeySet::All } else { KeySet::Only(Arc::new(named)) },
+            borrowed,
             planted_hold,
             held: self.pending.holds().list(),
             is_out_of_memory: self.is_out_of_memory,
@@ -190,20 +204,21 @@ impl Execution<'_> {
         })
     }
 
-    /// Notes the named keys that are not at hand as misses. Returns the hashes of all, or `None` if one is of another group.
-    fn admit_named(&mut self, command: &WireCommand<'_>, usage: Use) -> Option<HashSet<u64>> {
+    /// Notes the named keys that are not at hand as misses. Returns the hashes of all, and the head records of those of other groups.
+    fn admit_named(&mut self, command: &WireCommand<'_>, usage: Use) -> (HashSet<u64>, Vec<Bytes>) {
         let mut hashes = HashSet::new();
-        let mut are_served = true;
+        let mut borrowed = BTreeSet::new();
         let has_all_slots = self.routing.slots().len() == usize::from(topology::SLOT_COUNT);
         let mut admit = |db: u8, name: &[u8]| {
             let hash = KeySet::hash_of(db, name);
             hashes.insert(hash);
-            are_served &= has_all_slots || self.routing.slots().contains(slot_of(name));
+            let is_served = has_all_slots || self.routing.slots().contains(slot_of(name));
+            borrowed.extend((!is_served).then(|| key::head(db, name)));
             let loans = self.pending.loans();
-            if !loans.are_own_keys_free() {
+            if !is_served || !loans.are_own_keys_free() {
                 _ = loans.admit(&key::head(db, name));
             }
-            if loans.holds().forbid(hash, usage) {
+            if is_served && loans.holds().forbid(hash, usage) {
                 loans.miss_held(key::head(db, name));
             }
         };
@@ -211,6 +226,6 @@ impl Execution<'_> {
         command.each_inner(&mut |spec, inner| {
             key_elsewhere(spec, &inner.args).into_iter().for_each(|(db, name)| admit(db, name))
         });
-        are_served.then_some(hashes)
+        (hashes, Vec::from_iter(borrowed))
     }
 }

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use commands::wire;
 use datatypes::{Accesses as _, KvMut as _, StoreError};
-use topology::slot_of;
+use proto::v1::LoanReturn;
+use topology::{GroupId, slot_of};
 
 use super::{Admitted, Finished, run::JobReply};
 use crate::{
@@ -11,6 +12,7 @@ use crate::{
     group::{
         execution::{Executed, Execution},
         jobs::records::{self, Kind},
+        loans::Misses,
         view::{Cause, View},
     },
 };
@@ -51,6 +53,7 @@ impl Execution<'_> {
             journal.append(&finished.journal);
             effects.journal_bytes = journal.bytes();
         }
+        self.end_loans(job, finished.returns);
         match finished.changes {
             Some(_) => self.pending.loans().release(job),
             None => {
@@ -97,6 +100,17 @@ impl Execution<'_> {
             *reads = is_tracked.then_some(finished.reads);
         }
         Ok(executed)
+    }
+
+    fn end_loans(&mut self, job: u64, returns: Vec<(GroupId, LoanReturn)>) {
+        let (loans, effects) = self.pending.loans_and_effects();
+        // A lender expects the home to have served its own blocked commands.
+        for loan in returns.iter().flat_map(|(_, returned)| &returned.loans) {
+            if self.observers.blocked.is_blocked_on(&loan.key) {
+                loans.wake(loan.key.clone(), Misses::default(), &self.facts.directory, self.time_ms);
+            }
+        }
+        loans.end_job(job, returns, effects);
     }
 
     /// Returns the result of a batch whose only command has this encoded outcome.

@@ -3,6 +3,7 @@
 mod admission;
 mod commit;
 mod run;
+mod trial;
 
 pub use self::{
     admission::{Admission, Admitted},

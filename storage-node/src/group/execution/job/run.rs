@@ -8,11 +8,12 @@ use commands::{
     indexes::wrapped_inquiry,
     wire::{self, Outcome, WireCommand},
 };
-use datatypes::StoreError;
-use proto::v1::Aside;
+use datatypes::{Random, StoreError};
+use proto::v1::{Aside, LoanReturn};
 use resp::Reply;
 use search::Catalog;
 use tokio::time::Instant;
+use topology::GroupId;
 
 use super::Admitted;
 use crate::{
@@ -58,6 +59,8 @@ pub struct Order {
 pub enum Ended {
     Finished(Box<Finished>),
     Failed(CommandError),
+    /// A group has not sent the records of a borrowed key. The job gets this error.
+    LacksLender(Reply),
     /// The command has used a key that it does not name.
     NeedsAllKeys,
     NeedsLeader,
@@ -78,6 +81,8 @@ pub struct Finished {
     pub(super) reply: JobReply,
     /// The changes as one slice; `None` if they are stored in the job's records.
     pub(super) changes: Option<Bytes>,
+    /// The changes to borrowed keys, for each of their groups.
+    pub(super) returns: Vec<(GroupId, LoanReturn)>,
     /// The keys that a job has used which holds all.
     pub(super) used_keys: Option<KeySet>,
     /// The scripts that EVAL has stored.
@@ -100,10 +105,16 @@ impl Finished {
         self.changes.is_none()
     }
 
+    /// Returns true if some changes are written only after the commit, here or in other groups.
+    pub fn outlasts_its_entry(&self) -> bool {
+        self.has_stored_changes() || !self.returns.is_empty()
+    }
+
     /// Returns the bytes that the commit adds to its entry.
     pub fn entry_bytes(&self) -> usize {
         let reply = if let JobReply::Whole(reply) = &self.reply { reply.len() } else { 0 };
-        reply + self.changes.as_ref().map_or(0, Bytes::len) + self.journal.bytes()
+        let returns: usize = self.returns.iter().map(|(_, returned)| returned.changes.len()).sum();
+        reply + returns + self.changes.as_ref().map_or(0, Bytes::len) + self.journal.bytes()
     }
 }
 
@@ -120,8 +131,12 @@ impl Executor {
         let shared = &self.shared;
         let batch = &incoming.batch;
         let stage = (batch.seq > 0).then(|| Stage::new(link.clone(), &snapshot, &shared.settings));
-        let job = Job::new(link, stage, Duration::from_millis(batch.queue_wait_ms));
         let mut loans = Loans::new(shared.group, 0, shared.settings.planted);
+        loans.begin_job(pending.loans().home().loans_of_job(link.id));
+        // A job that runs again must ask for the same records.
+        let random = Random::new(link.id);
+        let job =
+            Job::new(link, stage, Duration::from_millis(batch.queue_wait_ms), shared.settings.slice_bytes);
         let mut time_ms = time_ms.min(admitted.time_ms_max);
         if batch.seq == 0 {
             // A write that the snapshot lacks may extend the life of a key, so a read is judged as of its admission.
@@ -131,6 +146,7 @@ impl Executor {
         Order {
             executor: Self {
                 scripts: self.scripts.for_job(time_ms),
+                random,
                 allowance: self.allowance,
                 room: self.room,
                 latest_ms: self.latest_ms,
@@ -247,11 +263,13 @@ impl Execution<'_> {
         let changes = self.store_changes(&link).map_err(|error| Ended::Failed(error.into()))?;
         let used_keys =
             self.pending.job().and_then(|job| job.used_keys.take()).map(|it| KeySet::Only(Arc::new(it)));
+        let returns = self.pending.loans().home().returns_of_job();
         let scripts =
             self.pending.system_records().filter_map(|(stored, value)| cache::body_in(stored, value));
         Ok(Ended::Finished(Box::new(Finished {
             reply,
             changes,
+            returns,
             used_keys,
             scripts: scripts.map(Bytes::copy_from_slice).collect(),
             announcements: std::mem::take(&mut self.pending.notifications().events),

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, ops::ControlFlow, time::Duration};
 
 use bytes::Bytes;
-use commands::wire::take_bytes;
+use commands::wire::{put_bytes, take_bytes};
 use datatypes::{Record, WideChange, key, kv::Visit};
 use proto::v1::{FetchedRange, LoanLend, LoanName, LoanRange, LoanRead, LoanRecords, loan_message::Body};
 use tokio::time::Instant;
@@ -52,7 +52,7 @@ pub(super) struct Held {
     /// The head records, if all keys of a group are lent.
     pub heads: Heads,
     /// The parts of large values. Most loans have none, and so allocate no tree.
-    records: Fetched,
+    pub records: Fetched,
     /// The names, types and expiry times of the keys of each database, if all keys of a group are lent.
     listings: BTreeMap<u8, Fetched>,
     slots: SlotSet,
@@ -114,6 +114,24 @@ impl Held {
         }
     }
 
+    /// Returns the part of a message that lends a single key with as much of its head record as has arrived.
+    pub fn with_head(&self, key: &[u8]) -> LoanLend {
+        match &self.head {
+            Head::Unknown => LoanLend::default(),
+            Head::Outline(outline) => LoanLend { outline: outline.clone(), ..LoanLend::default() },
+            Head::Known(head) => {
+                let mut pairs = Vec::new();
+                head.iter().flat_map(|head| [key, head]).for_each(|bytes| put_bytes(&mut pairs, bytes));
+                let fetched = FetchedRange {
+                    range: Some(head_range(key, 0)),
+                    pairs: pairs.into(),
+                    ..FetchedRange::default()
+                };
+                LoanLend { fetched_ranges: vec![fetched], ..LoanLend::default() }
+            }
+        }
+    }
+
     /// Returns a record of the loan with the name `loan`, or `None` if it has not arrived.
     fn get(&self, loan: &[u8], name: &[u8], detail: Detail) -> Option<Option<Bytes>> {
         match &self.head {
@@ -151,6 +169,16 @@ impl Held {
     }
 }
 
+/// Returns true if the records begin where the request does.
+pub(super) fn is_answer(read: &LoanRead, fetched_ranges: &[FetchedRange]) -> bool {
+    let Some(got) = fetched_ranges.first().and_then(|fetched| fetched.range.as_ref()) else { return false };
+    let is_answered = |asked: &LoanRange| {
+        asked.is_backward == got.is_backward
+            && if asked.is_backward { asked.to == got.to } else { asked.from == got.from }
+    };
+    read.ranges.is_empty() || read.ranges.iter().any(is_answered)
+}
+
 /// Returns the bytes that a read request counts as until it is answered. Only the size of withheld records is known before.
 fn charge_of(read: &LoanRead) -> usize {
     if read.ranges.is_empty() { read.bytes as usize } else { 0 }
@@ -185,7 +213,7 @@ fn gap_from(loan: &Bytes, bound: &[u8], range: Span<'_>, listed_db: Option<u8>) 
 }
 
 impl Home {
-    fn held(&self, name: &[u8]) -> Option<&Held> {
+    pub(super) fn held(&self, name: &[u8]) -> Option<&Held> {
         self.requests.get(name)?.held.as_deref()
     }
 
@@ -287,10 +315,7 @@ impl Home {
     pub fn add_awaited(&mut self, LoanRecords { loan, fetched_ranges }: LoanRecords) {
         let loan = loan.unwrap_or_default();
         let Some((read, _)) = self.held(&loan.key).and_then(|held| held.read.as_ref()) else { return };
-        let Some(got) = fetched_ranges.first().and_then(|fetched| fetched.range.as_ref()) else { return };
-        let is_answered =
-            |asked: &LoanRange| if asked.is_backward { asked.to == got.to } else { asked.from == got.from };
-        if read.ranges.is_empty() || read.ranges.iter().any(is_answered) {
+        if is_answer(read, &fetched_ranges) {
             self.add_records(&loan, fetched_ranges);
         }
     }

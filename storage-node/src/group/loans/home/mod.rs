@@ -2,7 +2,9 @@
 
 mod heads;
 mod held;
+mod jobs;
 mod lenders_use;
+mod of_job;
 mod returns;
 
 use std::{
@@ -24,6 +26,7 @@ pub use self::{
 };
 use self::{
     held::{Held, Owner},
+    jobs::JobLoan,
     returns::StoredReturn,
 };
 use super::{
@@ -80,9 +83,14 @@ pub struct Home {
     pub written: Written,
     /// The use of `maxmemory` that each lender has last reported, less the keys that were deleted here since.
     lenders_use: BTreeMap<GroupId, MemoryUse>,
-    /// The stored returns that their lenders have not confirmed, by number, and the ids of their loans.
+    /// The stored returns that their lenders have not confirmed, by number.
     returns: BTreeMap<u64, StoredReturn>,
+    /// The loans that jobs have, by their ids.
+    job_loans: BTreeMap<u64, JobLoan>,
+    /// The ids of the loans of stored returns and of jobs, which no recall ends.
     returning: BTreeSet<u64>,
+    /// True if this is the home of a job, whose records have not all fitted into its memory.
+    has_overflowed: bool,
     /// The numbers of the confirmed returns that are still stored.
     confirmed: Vec<u64>,
     /// The head record that blocked commands have last seen of each other group's key, and when its lender was told.
@@ -100,6 +108,7 @@ impl Home {
     pub fn is_idle(&self) -> bool {
         self.requests.is_empty()
             && self.returns.is_empty()
+            && self.job_loans.is_empty()
             && self.confirmed.is_empty()
             && self.awaited.is_empty()
     }
@@ -166,7 +175,7 @@ impl Home {
         }
     }
 
-    /// Notes the ticket of a recall if its request is open. Otherwise returns the key unchanged, unless a stored return has it.
+    /// Notes the ticket of a recall if its request is open. Otherwise returns the key unchanged, unless a job or a stored return has it.
     pub fn recalled(&mut self, lender: GroupId, recall: LoanRecall, outbox: &mut Outbox) {
         let Some(loan) = recall.loan else { return };
         if let Some(request) = self.requests.get_mut(&loan.key).filter(|request| request.id == loan.request) {
@@ -282,6 +291,7 @@ impl Home {
             *told_at = now;
             send_await(name, head, groups, outbox);
         }
+        self.repeat_reads_of_jobs(outbox, now);
         self.repeat_returns(groups.1, outbox, now);
     }
 

@@ -150,7 +150,7 @@ impl Home {
     }
 
     /// Returns the changes of the pending entry for each lender, with the names of their loans.
-    fn changes_by_lender(&self) -> BTreeMap<GroupId, (BTreeSet<Bytes>, ReturnedChanges)> {
+    pub(super) fn changes_by_lender(&self) -> BTreeMap<GroupId, (BTreeSet<Bytes>, ReturnedChanges)> {
         let mut by_lender = BTreeMap::<GroupId, (BTreeSet<Bytes>, ReturnedChanges)>::new();
         let mut changes_of = |written: &[u8], change: &dyn Fn(&mut ReturnedChanges)| {
             let (loan, lender) = self.loan_for(written);
@@ -194,11 +194,22 @@ impl Home {
             names.iter().for_each(|name| self.changed.note(name));
             let loans = names.iter().filter_map(|name| self.close(name)).map(|(_, loan)| loan).collect();
             let message = LoanReturn { number: ids.next(), loans, changes: changes.encode() };
-            outbox.when_applied.push((lender, Body::GiveBack(message.clone())));
-            let stored = StoredReturn { lender, message, since: now, sent_at: Some(now) };
-            effects.put(&record_key(stored.message.number), &stored.encode());
-            self.keep(stored);
+            self.store_return(lender, message, effects, outbox, now);
         }
+    }
+
+    pub(super) fn store_return(
+        &mut self,
+        lender: GroupId,
+        message: LoanReturn,
+        effects: &mut EffectsBuilder,
+        outbox: &mut Outbox,
+        now: Instant,
+    ) {
+        outbox.when_applied.push((lender, Body::GiveBack(message.clone())));
+        let stored = StoredReturn { lender, message, since: now, sent_at: Some(now) };
+        effects.put(&record_key(stored.message.number), &stored.encode());
+        self.keep(stored);
     }
 
     /// Forgets a return that its lender has applied. Its record is deleted later, so that it costs no entry of its own.

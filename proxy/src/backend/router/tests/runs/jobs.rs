@@ -50,7 +50,43 @@ fn the_leader_executes_a_long_command_that_cannot_be_a_job() {
     worker.exchange(&["1: b"], &[LONG]);
     worker.exchange(&["1 job: b"], &[DEFERRED]);
     assert!(!worker.exchange(&["1 queued: b"], &[OK])[0].defers_long);
-    worker.submit(Id::Del, "b f a");
-    assert!(!worker.exchange(&["1 queued: b f a"], &[OK])[0].defers_long, "it borrows a key");
+    worker.has_answered_all();
+}
+
+#[test]
+fn a_job_over_groups_runs_in_the_group_of_its_result() {
+    let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
+    worker.submit(Id::Sunionstore, "a b f");
+    assert!(worker.exchange(&["1 queued: a b f"], &[LONG])[0].defers_long);
+    worker.exchange(&["2 job: a b f"], &[OK]);
+    worker.submit(Id::Copy, "b a");
+    worker.exchange(&["1 queued: b a"], &[LONG]);
+    worker.exchange(&["2 job: b a"], &[OK]);
+    worker.has_answered_all();
+}
+
+#[test]
+fn a_long_command_in_a_double_read_becomes_a_job() {
+    let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
+    worker.submit(Id::Hgetall, "b,a,f");
+    let halves = worker.sends(&["1: b,f", "2: a"]);
+    worker.answer(&halves[0], &[STAMPED]);
+    worker.answer(&halves[1], &[LONG]);
+    for expected in ["1: b", "2 job: a", "1: f"] {
+        worker.exchange(&[expected], &[OK]);
+    }
+    worker.has_answered_all();
+}
+
+#[test]
+fn the_followers_of_a_long_command_wait_for_the_replies_of_other_groups() {
+    let mut worker = Worker::new(FORMAT, AcrossGroups::Fast);
+    worker.submit(Id::Incr, "b,a,f,d");
+    let batches = worker.sends(&["1: b,f", "2: a,d"]);
+    worker.answer(&batches[1], &[LONG, DEFERRED]);
+    worker.sends(&[]);
+    worker.answer(&batches[0], &[OK, DEFERRED]);
+    worker.exchange(&["2 job: a"], &[OK]);
+    worker.exchange(&["1: f", "2: d"], &[OK]);
     worker.has_answered_all();
 }

@@ -8,13 +8,13 @@ const REPORTS: fn(&Body) -> bool = |body| matches!(body, Body::Report(_));
 const VERDICTS: fn(&Body) -> bool = |body| matches!(body, Body::Verdicts(_));
 
 /// Returns a leg with one command, which has this index in the bundle's only run. The bundle's id is the session.
-fn leg(batch: Batch, index: u32) -> Batch {
+pub fn leg(batch: Batch, index: u32) -> Batch {
     let leg = Leg { bundle: batch.session, home: 1, legs: 2, places: vec![index] };
     Batch { leg: Some(Box::new(leg)), ..in_wait_queue(batch) }
 }
 
 /// Returns once a group's leader takes legs, which it does when it takes part in loans.
-async fn join(groups: &mut Groups, group: u64) {
+pub async fn join(groups: &mut Groups, group: u64) {
     groups.execute(group, get(if group == 1 { "f" } else { "d" }), VERDICTS).await;
 }
 

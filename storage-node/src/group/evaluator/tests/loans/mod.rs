@@ -6,6 +6,7 @@ mod charge;
 mod delays;
 mod distances;
 mod groups;
+mod jobs;
 mod model;
 mod searches;
 mod wide;

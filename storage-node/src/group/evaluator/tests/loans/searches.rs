@@ -17,7 +17,7 @@ async fn with_lost_return(planted: Planted) -> Groups {
 }
 
 /// Returns a search of the third group for all its keys.
-fn search(session: u64) -> Batch {
+pub fn search(session: u64) -> Batch {
     let (id, slots, mut search) =
         ((Id::FtSearch as u16).to_le_bytes(), desired(3).slots.to_bytes(), Vec::new());
     wire::put_command(&mut search, Id::SearchPart as u16, wire::FLAG_SLOTS, 0, &[&id, b"idx", b"*", &slots]);
