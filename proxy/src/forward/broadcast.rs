@@ -79,6 +79,11 @@ pub fn forward_scan(ctx: &mut ClientContext, args: &[&[u8]], call: Call) {
     if scope.slot_ranges(&*backend, 0).next().is_none() {
         return ctx.reply(&reply_without_groups(ctx, call.spec, Merge::Scan));
     }
+    if step.is_none()
+        && let Some(page) = scan::keys_of_last_range((&backend, ctx.caller(), &scope), cursor, &args[1..])
+    {
+        return ctx.conn.spawn_beside(ctx.reserve_reply(call), ctx.session.protocol, page);
+    }
     let page = scan::keys(backend, ctx.caller(), scope, cursor, &args[1..]);
     ctx.reply_async(call, async move {
         let reply = page.await;

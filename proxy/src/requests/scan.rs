@@ -50,8 +50,34 @@ pub fn keys(
     cursor: u64,
     options: &[&[u8]],
 ) -> impl Future<Output = Reply> + use<> {
-    let make_args = |cursor: Bytes, range: SlotRange| vec![cursor, range.end.to_string().into()];
-    Scan::new(backend, caller, scope, Id::Scan.spec(), options, make_args).begin(cursor)
+    Scan::new(backend, caller, scope, Id::Scan.spec(), options, args_of_keys).begin(cursor)
+}
+
+/// Starts SCAN like [`keys`] if one range has all remaining slots. It then sends no further request, so the client's later
+/// commands need not wait for it.
+pub fn keys_of_last_range(
+    (backend, caller, scope): (&Rc<dyn Submit>, Caller, &Scope),
+    cursor: u64,
+    options: &[&[u8]],
+) -> Option<impl Future<Output = Reply> + use<>> {
+    let (cursor, range) = locate(cursor, &**backend, scope)?;
+    if scope.slots().range_from(range.end).is_some() {
+        return None;
+    }
+    let answer = Scan::new(backend.clone(), caller, scope.clone(), Id::Scan.spec(), options, args_of_keys)
+        .send(cursor, range);
+    Some(async move {
+        match answer.await {
+            Ok(reply) => Reply::Raw(reply),
+            // A move has divided the range. The cursor 0 would end the iteration, and an unknown position begins its slot too.
+            Err(RouteError::Scattered) => page(cursor.max(1).to_string().into(), Vec::new()),
+            Err(error) => error.into(),
+        }
+    })
+}
+
+fn args_of_keys(cursor: Bytes, range: SlotRange) -> Vec<Bytes> {
+    vec![cursor, range.end.to_string().into()]
 }
 
 /// One SCAN or HSCAN call, which visits slot ranges in turn until it has found COUNT elements.
@@ -246,21 +272,21 @@ mod tests {
     async fn scanned(answers: &[&'static str]) -> (Reply, Vec<u16>) {
         let script =
             Rc::new(ScriptedBackend { answers: answers.to_vec().into(), requested: RefCell::default() });
-        let caller = Caller {
-            promise: None,
-            outwaits_scripts: false,
-            client: 1,
-            protocol: Protocol::Resp2,
-            db: 0,
-            flags: 0,
-            writer: 0,
-            keyspace: Keyspace::Whole,
-        };
         let options: [&[u8]; 2] = [b"COUNT", b"3"];
-        let reply = keys(script.clone(), caller, Scope::everything(), 0, &options).await;
+        let reply = keys(script.clone(), CALLER, Scope::everything(), 0, &options).await;
         (reply, script.requested.take())
     }
 
+    const CALLER: Caller = Caller {
+        promise: None,
+        outwaits_scripts: false,
+        client: 1,
+        protocol: Protocol::Resp2,
+        db: 0,
+        flags: 0,
+        writer: 0,
+        keyspace: Keyspace::Whole,
+    };
     const ONE: &str = "*2\r\n$1\r\n0\r\n*1\r\n$1\r\nk\r\n";
     const SCATTERED: &str = "scattered";
     const NONE: &str = "*2\r\n$1\r\n0\r\n*0\r\n";
@@ -292,6 +318,17 @@ mod tests {
     #[tokio::test]
     async fn a_range_that_a_move_has_divided_is_requested_again() {
         assert_eq!(scanned(&[SCATTERED, ONE, SCATTERED]).await, (found(1000 << 39, 1), vec![0, 0, 1000]));
+    }
+
+    #[tokio::test]
+    async fn only_the_last_range_is_read_by_one_request() {
+        let script = ScriptedBackend { answers: vec![ONE, SCATTERED].into(), requested: RefCell::default() };
+        let script: Rc<dyn Submit> = Rc::new(script);
+        let scope = |end| Scope::of(Arc::new(SlotSet::from_ranges([(0, end)])));
+        let scan = |end| keys_of_last_range((&script, CALLER, &scope(end)), 0, &[]);
+        assert!(scan(1000).is_none());
+        assert_eq!(scan(999).unwrap().await, Reply::Raw(ONE.into()));
+        assert_eq!(scan(999).unwrap().await, found(1, 0));
     }
 
     #[test]
