@@ -328,6 +328,7 @@ impl Engine {
         GroupDb {
             db,
             read_options,
+            options_without_filling: None,
             snapshot: None,
             may_digest,
             longest,
@@ -356,6 +357,8 @@ pub struct GroupDb {
     db: Arc<DB>,
     /// The read options shared by all lookups, because creating new ones allocates.
     read_options: Arc<ReadOptions>,
+    /// Present in a snapshot.
+    options_without_filling: Option<Arc<ReadOptions>>,
     snapshot: Option<Arc<OwnedSnapshot>>,
     may_digest: Arc<AtomicBool>,
     longest: Arc<LongestPair>,
@@ -380,7 +383,7 @@ impl GroupDb {
         key: &[u8],
         take: impl FnOnce(&[u8]) -> T,
     ) -> Result<Option<T>, rocksdb::Error> {
-        let options = if self.snapshot.is_some() { &*self.read_options } else { &*WITHOUT_FILLING };
+        let options = self.options_without_filling.as_deref().unwrap_or(&WITHOUT_FILLING);
         Ok(long_keys::get(&self.db, key, options)?.map(|value| take(&value)))
     }
 
@@ -444,9 +447,18 @@ impl GroupDb {
     /// Returns a handle whose lookups and scans see no later write.
     pub fn snapshot(&self) -> Self {
         let snapshot = OwnedSnapshot::new(self.db.clone(), |db| db.snapshot());
-        let mut options = ReadOptions::default();
-        options.set_snapshot(snapshot.borrow_dependent());
-        Self { read_options: Arc::new(options), snapshot: Some(Arc::new(snapshot)), ..self.clone() }
+        let options = |fills_cache| {
+            let mut options = ReadOptions::default();
+            options.set_snapshot(snapshot.borrow_dependent());
+            options.fill_cache(fills_cache);
+            Arc::new(options)
+        };
+        Self {
+            read_options: options(true),
+            options_without_filling: Some(options(false)),
+            snapshot: Some(Arc::new(snapshot)),
+            ..self.clone()
+        }
     }
 
     /// Creates a RocksDB checkpoint (hard links) of the data written so far.

@@ -95,6 +95,7 @@ impl RecordCache {
             table: self.tables.fetch_add(1, Relaxed),
             fetched_table: self.tables.fetch_add(1, Relaxed),
             flushes: AtomicU64::new(0),
+            begun_flushes: AtomicU64::new(0),
             by_slot: counters(usize::from(SLOT_COUNT) + 1),
             by_collection: counters(COLLECTION_COUNTERS),
         })
@@ -107,10 +108,26 @@ pub struct CachedRecords {
     table: u32,
     fetched_table: u32,
     flushes: AtomicU64,
+    begun_flushes: AtomicU64,
     /// The deleted ranges that were wider than a collection, for each slot and then for the system keys.
     by_slot: Box<[AtomicU32]>,
     /// The deleted ranges within a collection, by the low bits of its id.
     by_collection: Box<[AtomicU32]>,
+}
+
+/// The cached records as a snapshot reads them. They are of no use to it once a later flush has begun.
+#[derive(Clone)]
+pub struct SnapshotRecords {
+    records: Arc<CachedRecords>,
+    begun_flushes: u64,
+}
+
+impl SnapshotRecords {
+    /// Returns the record of a key that no layer of the snapshot hides.
+    pub fn get(&self, stored: &[u8]) -> Option<Bytes> {
+        let is_current = || self.records.begun_flushes.load(Acquire) == self.begun_flushes;
+        is_current().then(|| self.records.get(stored))?.filter(|_| is_current())
+    }
 }
 
 fn slot_index(stored: &[u8]) -> usize {
@@ -122,6 +139,15 @@ impl CachedRecords {
     pub fn get(&self, stored: &[u8]) -> Option<Bytes> {
         let record = self.cache.records.get(&Name(self.table, stored))?;
         (record.version == self.deletions(stored)).then(|| record.value.into_bytes())?
+    }
+
+    pub fn for_snapshot(self: &Arc<Self>) -> SnapshotRecords {
+        SnapshotRecords { records: self.clone(), begun_flushes: self.begun_flushes.load(Acquire) }
+    }
+
+    /// Notes that further changes are about to reach RocksDB, and so this cache.
+    pub fn begin_flush(&self) {
+        self.begun_flushes.fetch_add(1, Release);
     }
 
     /// Records the value that RocksDB has for a key.
@@ -236,6 +262,16 @@ mod tests {
         // This value was read before the flush, and arrives after it.
         keep(b"late", Some(b"old"));
         assert_eq!([records.take_fetched(b"unused"), records.take_fetched(b"late")], [None, None]);
+    }
+
+    #[test]
+    fn a_snapshot_reads_the_cache_only_until_the_next_flush_begins() {
+        let records = RecordCache::new(1 << 20).open();
+        read(&records, b"key");
+        let snapshot = records.for_snapshot();
+        assert!(snapshot.get(b"key").is_some());
+        records.begin_flush();
+        assert!(snapshot.get(b"key").is_none() && records.for_snapshot().get(b"key").is_some());
     }
 
     #[test]

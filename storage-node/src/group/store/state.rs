@@ -27,7 +27,7 @@ use super::{
     counts::{ChangeKind, CountChange, KeyCounts, SlotCounts},
     effects::{Effects, Malformed, Op},
     memory::{Found, Layer, Prefetch, Value},
-    record_cache::CachedRecords,
+    record_cache::{CachedRecords, SnapshotRecords},
     scan::{Layers, Span},
     sessions::Sessions,
     sizes::SlotSizes,
@@ -122,6 +122,8 @@ pub struct GroupState {
     frozen: Option<Arc<FlushJob>>,
     /// The cache of RocksDB's records; `None` outside a running node.
     pub records: Option<Arc<CachedRecords>>,
+    /// The cache of records as a snapshot reads it.
+    snapshot_records: Option<SnapshotRecords>,
     /// The number of reads from RocksDB that have preceded a write.
     reads_once: AtomicU32,
     /// The index of the last entry whose effects RocksDB holds.
@@ -159,6 +161,7 @@ impl GroupState {
             pinned,
             frozen,
             records: None,
+            snapshot_records: None,
             reads_once: AtomicU32::new(0),
             stored_index: applied.index(),
             has_disk_failed,
@@ -198,6 +201,11 @@ impl GroupState {
             pinned: Vec::new(),
             frozen: None,
             records: None,
+            snapshot_records: self
+                .records
+                .as_ref()
+                .map(CachedRecords::for_snapshot)
+                .or_else(|| self.snapshot_records.clone()),
             reads_once: AtomicU32::new(0),
             stored_index: self.stored_index,
             has_disk_failed: self.has_disk_failed.clone(),
@@ -341,7 +349,10 @@ impl GroupState {
 
     /// Looks up a key in the layers and the record cache. Returns `None` if only RocksDB knows it.
     fn get_above(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        self.get_unflushed(key).or_else(|| self.records.as_ref()?.get(key).map(Some))
+        self.get_unflushed(key).or_else(|| match &self.records {
+            Some(records) => records.get(key).map(Some),
+            None => self.snapshot_records.as_ref()?.get(key).map(Some),
+        })
     }
 
     /// Looks up a key in the changes that are not in RocksDB yet. Returns `None` if they do not affect it.
@@ -646,7 +657,7 @@ impl GroupState {
         self.has_sealed_garbage = false;
         layers.push(Arc::new(std::mem::replace(&mut self.delta, next)));
         let db = self.db.clone();
-        let records = self.records.clone();
+        let records = self.records.clone().inspect(|records| records.begin_flush());
         let applied = self.applied.clone();
         self.frozen
             .insert(Arc::new(FlushJob { db, records, layers, applied, is_done: Mutex::default() }))

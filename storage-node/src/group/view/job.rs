@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// The bytes that the scans of a job bring into the block cache, so that a long one does not displace what others need.
+/// The bytes that the reads of a job bring into the block cache, so that a long one does not displace what others need.
 const CACHED_BYTES_MAX: usize = 4 << 20;
 /// The least bytes of borrowed records that a job asks for, and the divisor of its memory that gives the most that it keeps.
 const READ_BYTES_MIN: usize = 1 << 10;
@@ -64,6 +64,16 @@ impl Job {
         if self.accesses.len() < ACCESSES_MAX {
             self.accesses.push((Bytes::copy_from_slice(head), usage));
         }
+    }
+
+    /// Looks up a key as [`GroupState::get`] does.
+    pub(super) fn get(&self, state: &GroupState, stored: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        if self.cached_bytes.get() >= CACHED_BYTES_MAX {
+            return state.get_once(stored);
+        }
+        let value = state.get(stored)?;
+        self.cached_bytes.update(|bytes| bytes + value.as_ref().map_or(0, Bytes::len));
+        Ok(value)
     }
 
     /// Scans a state as [`GroupState::scan`] does.

@@ -395,6 +395,9 @@ impl Kv for View<'_> {
             {
                 staged
             }
+            Found::Below if let Some(job) = &self.overlay.job => {
+                job.get(self.state, key).map_err(|error| self.unreadable(error))?
+            }
             Found::Below if self.request.is_some() && datatypes::key::parse_head(key).is_some() => {
                 self.state.get_once(key).map_err(|error| self.unreadable(error))?
             }

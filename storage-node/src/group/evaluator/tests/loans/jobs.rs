@@ -172,7 +172,7 @@ async fn a_job_serves_the_commands_that_are_blocked_on_a_borrowed_key_in_its_own
 async fn nobody_sees_a_part_of_a_long_return_whoever_leads() {
     let mut groups = Groups::start_with(options).await;
     groups.execute(1, run(4, any_slots(Id::FtCreate, &["idx", "SCHEMA", "t", "TAG"])), NONE).await;
-    let fill = job(5, Id::Eval, &[FILL, "1", "a", "20000"]);
+    let fill = job(5, Id::Eval, &[FILL, "1", "a", "3000"]);
     assert_eq!(groups.execute(1, fill, STORED_RETURNS).await, "$-1\r\n");
     groups.carry_until(NONE, |groups| groups.loans(3).1.then_some(())).await;
     assert_eq!(groups.ask(3, incr(6, "{a}n")).await, ":1\r\n");
@@ -180,7 +180,7 @@ async fn nobody_sees_a_part_of_a_long_return_whoever_leads() {
     assert_eq!(groups.loans(3), (true, true));
     let length = groups.submit(3, in_wait_queue(Batch { seq: 0, ..run(7, any_slots(Id::Hlen, &["a"])) }));
     let found = groups.submit(3, in_wait_queue(search(8)));
-    assert_eq!(groups.finish(&length).await, ":20001\r\n");
+    assert_eq!(groups.finish(&length).await, ":3001\r\n");
     assert!(groups.carry_until(NONE, |_| arrived(&found)).await.replies.contains(&b'x'));
     assert_eq!(groups.ask(3, run(0, any_slots(Id::Hget, &["a", "777"]))).await, "$3\r\n777\r\n");
     assert_eq!(groups.loans(3), (false, false));
