@@ -11,7 +11,7 @@ use crate::derived::Derived;
 use crate::key;
 use crate::keyspace::{Entry, Keyspace, Reader};
 use crate::kv::{Kv, StoreError};
-use crate::layout::{Chunked, VisitChunk};
+use crate::layout::{CHUNK_BYTES, Chunked, VisitChunk};
 use crate::record::{Record, StringForm, corrupt, encode_string};
 
 /// The longest string or JSON document, in bytes, that is written into its head record.
@@ -158,6 +158,29 @@ impl<'kv> Keyspace<'kv> {
         if let Some(head) = self.prepare_put(entry, Derived::of_short_string(expiry_ms), None) {
             self.kv.put(head, encode_string(value, form, expiry_ms));
         }
+    }
+
+    /// Stores a string of `len` bytes like [`Self::put_string_as`]. `make` returns each range of about `piece_bytes`, and may read
+    /// the old value.
+    pub fn put_string_in_pieces(
+        &mut self,
+        entry: Entry,
+        (len, piece_bytes): (usize, usize),
+        mut make: impl FnMut(&mut dyn Kv, Range<usize>) -> Result<Vec<u8>, StoreError>,
+    ) -> Result<(), StoreError> {
+        let step = piece_bytes.next_multiple_of(CHUNK_BYTES);
+        if len <= step || !self.wants_parts(len) {
+            let whole = make(self.kv, 0..len)?;
+            self.put_string_as(entry, &whole, StringForm::Raw, None);
+            return Ok(());
+        }
+        let mut chunks = Chunked::new(entry.head(), self.fresh_id(&entry)?);
+        for from in (0..len).step_by(step) {
+            let piece = make(self.kv, from..len.min(from + step))?;
+            chunks.extend(self.kv, &piece);
+        }
+        self.put(entry, &chunks.record(None));
+        Ok(())
     }
 
     /// Opens the string at the entry's key for editing, or an empty one if the key is missing. The caller must

@@ -87,6 +87,33 @@ async fn long_commands_and_replies_keep_their_places_in_a_pipeline() {
 }
 
 #[tokio::test]
+async fn a_job_dumps_the_same_payload_as_a_script_and_combines_long_strings() {
+    let cluster = TestCluster::start_with(|config| eager(one_server(config))).await;
+    let mut client = cluster.connect().await;
+    for start in ["SADD set", "HSET hash", "RPUSH list", "HSET timed"] {
+        fill(&mut client, start).await;
+    }
+    play(&mut client, "ZUNIONSTORE sorted 1 set => 5000\nZADD sorted 2 best => 1").await;
+    run(&mut client, &format!("HEXPIRE timed 9999 FIELDS 1 {}", members().next().unwrap())).await;
+    for key in ["set", "hash", "list", "timed", "sorted"] {
+        let whole = client.call(["EVAL_RO", "return redis.call('DUMP', KEYS[1])", "1", key]).await.unwrap();
+        assert!(client.call(["DUMP", key]).await.unwrap() == whole, "{key}");
+    }
+    play(
+        &mut client,
+        "SETBIT one 40000003 1 => 0
+         SETBIT one 7 1 => 0
+         SETBIT other 20000001 1 => 0
+         BITOP XOR one one other => 5000001
+         BITCOUNT one => 3
+         BITOP NOT other one => 5000001
+         BITCOUNT other => 40000005
+         BITPOS other 0 1 => 20000001",
+    )
+    .await;
+}
+
+#[tokio::test]
 async fn long_commands_over_groups_are_jobs() {
     let cluster = TestCluster::start_with(|config| eager(three_groups(one_server(config)))).await;
     let [mut client, mut sender] = [cluster.connect().await, cluster.connect().await];

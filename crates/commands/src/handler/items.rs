@@ -19,7 +19,7 @@ pub struct Body {
 }
 
 impl Body {
-    fn of(cx: &Cx) -> Option<Self> {
+    pub fn of(cx: &Cx) -> Option<Self> {
         let spool = cx.spool.filter(|_| !cx.in_script)?;
         Some(Self { spool: Some(spool), spooled: 0..0, tail: Vec::new() })
     }
@@ -30,6 +30,18 @@ impl Body {
         if self.tail.len() >= BUFFER_BYTES {
             self.move_to_spool();
         }
+    }
+
+    pub fn extend(&mut self, bytes: &[u8]) {
+        self.append(|out| out.extend_from_slice(bytes));
+    }
+
+    /// Returns the bytes as one string.
+    pub fn into_string(mut self) -> Reply {
+        let mut head = Vec::new();
+        encode::put_head(&mut head, b'$', (self.spooled.end - self.spooled.start) as usize + self.tail.len());
+        self.extend(b"\r\n");
+        self.into_reply(head)
     }
 
     fn move_to_spool(&mut self) {
@@ -141,11 +153,8 @@ pub fn string_reply(kv: &mut dyn Kv, text: Text, cx: &Cx) -> Result<Reply, Store
     }
     let Some(mut body) = Body::of(cx) else { return Ok(Reply::Pieces(text.pieces(kv, 0..text.len())?)) };
     text.each(kv, 0..text.len(), &mut |_, piece| {
-        body.append(|out| out.extend_from_slice(piece));
+        body.extend(piece);
         ControlFlow::Continue(())
     })?;
-    body.append(|out| out.extend_from_slice(b"\r\n"));
-    let mut head = Vec::new();
-    encode::put_head(&mut head, b'$', text.len());
-    Ok(body.into_reply(head))
+    Ok(body.into_string())
 }

@@ -106,7 +106,7 @@ fn chosen(
     options: &Options<'_>,
     cx: &Cx,
 ) -> Result<Vec<Bytes>, CommandError> {
-    let source = Source::open(kv, key, cx)?;
+    let mut source = Source::open(kv, key, cx)?;
     let is_set = source.is_set();
     let len = source.len()?;
     let window = window(options.limit, len);
@@ -117,14 +117,13 @@ fn chosen(
             true => source.read(kv, len - window.end..len - window.start)?.into_iter().rev().collect(),
         });
     }
-    datatypes::memory::check_for::<(Bytes, Bytes)>(len as usize)?;
-    let mut elements = source.read(kv, 0..len)?;
     // A result that is stored or seen by a script must not depend on a set's internal order, so sort it
     // anyway.
     let forced = options.keeps_order() && (options.store.is_some() || cx.in_script);
-    if !options.keeps_order() || forced {
-        elements = order::sort(kv, (elements, window.end as usize), options, forced, cx)?;
-    }
+    let elements = match options.keeps_order() && !forced {
+        true => source.read(kv, 0..len)?,
+        false => order::sort(kv, (source, window.end as usize), options, forced, cx)?,
+    };
     let skipped = window.start as usize;
     let taken = (window.end - window.start) as usize;
     Ok(elements.into_iter().skip(skipped).take(taken).collect())

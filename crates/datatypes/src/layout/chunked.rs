@@ -121,6 +121,14 @@ impl Chunked {
         (self.len, self.is_dense) = (value.len(), true);
     }
 
+    /// Appends to a new string whose chunks are all full.
+    pub(crate) fn extend(&mut self, kv: &mut dyn KvMut, bytes: &[u8]) {
+        for (index, chunk) in (self.len / CHUNK_BYTES..).zip(bytes.chunks(CHUNK_BYTES)) {
+            self.put(kv, index, chunk);
+        }
+        (self.len, self.is_dense) = (self.len + bytes.len(), true);
+    }
+
     /// Deletes all chunks but the first `kept`.
     pub(super) fn truncate(&self, kv: &mut dyn KvMut, kept: usize) {
         for index in kept..self.len.div_ceil(CHUNK_BYTES) {

@@ -28,8 +28,7 @@ pub fn dump_sorted_set(elements: &[Scored], large: bool, text: impl Fn(f64) -> V
         out.put_u8(DOUBLES);
         put_length(&mut out, elements.len() as u64);
         for Scored { member, score } in elements.iter().rev() {
-            put_string(&mut out, member);
-            out.put_f64_le(*score);
+            put_member(&mut out, member, *score);
         }
     } else {
         out.put_u8(LISTPACK);
@@ -39,6 +38,11 @@ pub fn dump_sorted_set(elements: &[Scored], large: bool, text: impl Fn(f64) -> V
     }
     seal(&mut out, VERSION);
     out.freeze()
+}
+
+pub(crate) fn put_member(out: &mut BytesMut, member: &[u8], score: f64) {
+    put_string(out, member);
+    out.put_f64_le(score);
 }
 
 pub(crate) fn read(

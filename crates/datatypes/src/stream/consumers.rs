@@ -116,13 +116,28 @@ impl GroupEdit {
 
     /// Makes the entry `id` pending as `delivery` describes, taking it from any previous consumer. A released entry
     /// needs [`Self::keep_order`] first.
-    pub fn deliver(
+    pub fn deliver(&mut self, kv: &mut dyn KvMut, id: StreamId, delivery: Pending) -> Result<(), StoreError> {
+        let former = self.stream.pending(kv, &self.group, id)?;
+        self.replace_delivery(kv, id, former, delivery)
+    }
+
+    /// Delivers an entry that the caller knows not to be pending, without reading the store.
+    pub fn deliver_first(
         &mut self,
         kv: &mut dyn KvMut,
         id: StreamId,
+        delivery: Pending,
+    ) -> Result<(), StoreError> {
+        self.replace_delivery(kv, id, None, delivery)
+    }
+
+    fn replace_delivery(
+        &mut self,
+        kv: &mut dyn KvMut,
+        id: StreamId,
+        former: Option<Pending>,
         mut delivery: Pending,
     ) -> Result<(), StoreError> {
-        let former = self.stream.pending(kv, &self.group, id)?;
         if former.as_ref().is_none_or(|former| former.consumer != delivery.consumer) {
             match &former {
                 Some(former) => self.set_owner(kv, former, id, false)?,
@@ -131,7 +146,7 @@ impl GroupEdit {
             self.set_owner(kv, &delivery, id, true)?;
         }
         former.iter().for_each(|former| self.stream.leave_order(kv, &self.group, id, former));
-        self.stream.put_pending(kv, &mut self.group, id, &mut delivery);
+        self.stream.put_pending(kv, &mut self.group, (id, former.is_none()), &mut delivery);
         self.modified = true;
         // A group that was already larger in an earlier format waits for its first CLAIM.
         if self.group.pending == ORDERED_FROM {

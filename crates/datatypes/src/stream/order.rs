@@ -41,7 +41,7 @@ impl GroupEdit {
         if !self.group.keeps_order() {
             self.group.serials = Some(0);
             for (id, mut delivery) in self.stream.all_pending(kv, &self.group)? {
-                self.stream.put_pending(kv, &mut self.group, id, &mut delivery);
+                self.stream.put_pending(kv, &mut self.group, (id, false), &mut delivery);
             }
         }
         Ok(())
@@ -49,20 +49,27 @@ impl GroupEdit {
 }
 
 impl Stream {
-    /// Stores a delivery, and gives it the next serial if the group keeps an order.
+    /// Stores a delivery, which `is_new` if its entry is known not to be pending, and gives it the next serial if the group keeps an order.
     pub(super) fn put_pending(
         &self,
         kv: &mut dyn KvMut,
         group: &mut Group,
-        id: StreamId,
+        (id, is_new): (StreamId, bool),
         delivery: &mut Pending,
     ) {
         if let Some(serials) = &mut group.serials {
             *serials += 1;
             delivery.serial = *serials;
-            kv.put(owned(&self.parts.by_delivery(group.number, delivery.place(), id)), Bytes::new());
+            let place = owned(&self.parts.by_delivery(group.number, delivery.place(), id));
+            // No earlier delivery has had this serial.
+            kv.note_length(&place, None);
+            kv.put(place, Bytes::new());
         }
-        kv.put(owned(&self.parts.pending(group.number, id)), delivery.encode());
+        let stored = owned(&self.parts.pending(group.number, id));
+        if is_new {
+            kv.note_length(&stored, None);
+        }
+        kv.put(stored, delivery.encode());
     }
 
     pub(super) fn leave_order(&self, kv: &mut dyn KvMut, group: &Group, id: StreamId, delivery: &Pending) {

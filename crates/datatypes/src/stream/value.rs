@@ -193,7 +193,7 @@ impl Stream {
         group.released = value.released.len() as u64;
         group.pending = group.released;
         for &(id, deliveries) in &value.released {
-            self.put_pending(kv, &mut group, id, &mut Pending::released(deliveries));
+            self.put_pending(kv, &mut group, (id, false), &mut Pending::released(deliveries));
         }
         value.consumers.iter().for_each(|consumer| self.fill_consumer(kv, &mut group, consumer));
         self.put_group(kv, &value.name, &group);
@@ -201,7 +201,12 @@ impl Stream {
 
     fn fill_consumer(&self, kv: &mut dyn KvMut, group: &mut Group, value: &ConsumerValue) {
         for &(id, delivered_ms, deliveries) in &value.pending {
-            self.put_pending(kv, group, id, &mut Pending::new(&value.name, delivered_ms, deliveries));
+            self.put_pending(
+                kv,
+                group,
+                (id, false),
+                &mut Pending::new(&value.name, delivered_ms, deliveries),
+            );
             kv.put(owned(&self.parts.pending_of(group.number, &value.name, id)), Bytes::new());
         }
         group.pending += value.pending.len() as u64;

@@ -98,6 +98,13 @@ impl<'a, 'b> Counted<'a, 'b> {
         Self { out, declared, written: 0 }
     }
 
+    /// Begins the DUMP payload of a collection.
+    pub fn of_dump(out: &'a mut Chunks<'b>, kind: u8, len: u64) -> Self {
+        out.bytes.put_u8(kind);
+        put_length(&mut out.bytes, len);
+        Self::new(out, len)
+    }
+
     /// Returns the buffer, for bytes that are no element.
     pub fn buffer(&mut self) -> &mut BytesMut {
         &mut self.out.bytes

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::export::{Hash, HashForm};
+use super::export::{Counted, Hash, HashForm};
 use super::{
     Chunks, DataType, Decoded, Dialect, Exported, Input, Key, MemKv, PrintScore, RestoreError, Target, Type,
     Value, Version, check_elements, expect_new,
@@ -32,6 +32,15 @@ impl DataType for Hashes {
     fn dump(&self, kv: &mut dyn Kv, key: &Key<'_>, _: PrintScore) -> Result<Bytes, StoreError> {
         let fields = Elements::of(&key.record, key.db, key.name)?.at(key.now_ms)?.fields(kv)?;
         Ok(hash::dump_hash(&key.record, &fields))
+    }
+
+    fn dump_large(&self, kv: &mut dyn Kv, key: &Key<'_>, out: &mut Chunks<'_>) -> Result<bool, StoreError> {
+        let hash = Hash::open(kv, key)?;
+        if !hash.has_expiry {
+            Counted::of_dump(out, hash::HASH, hash.len);
+            hash.write_fields(kv, HashForm::Plain, out)?;
+        }
+        Ok(!hash.has_expiry)
     }
 
     fn export(&self, kv: &mut dyn Kv, key: &Key<'_>, version: Version, out: &mut Chunks<'_>) -> Exported {

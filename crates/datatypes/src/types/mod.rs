@@ -18,15 +18,15 @@ mod vector_set;
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
+use bytes::{BufMut as _, Bytes, BytesMut};
 
-use self::export::Chunks;
+use self::export::{Chunks, Piece};
 use crate::array::ArrayValue;
 use crate::bloom::BloomValue;
 use crate::json::{Json, JsonError};
 use crate::layout::{Large, OTHER_PARTS, position};
 use crate::mem::MemKv;
-use crate::rdb_codec::payload::Dialect;
+use crate::rdb_codec::payload::{Dialect, VERSION, crc64};
 use crate::rdb_codec::read::{Input, distinct};
 use crate::rdb_codec::set::Members;
 use crate::rdb_codec::{RdbError, Version};
@@ -63,6 +63,11 @@ pub(crate) trait DataType {
 
     /// Encodes the key's value as a DUMP payload.
     fn dump(&self, kv: &mut dyn Kv, key: &Key<'_>, print_score: PrintScore) -> Result<Bytes, StoreError>;
+
+    /// Writes the same payload without its footer, for a large value. Returns false, and writes nothing, if it would have to hold that in memory.
+    fn dump_large(&self, _: &mut dyn Kv, _: &Key<'_>, _: &mut Chunks<'_>) -> Result<bool, StoreError> {
+        Ok(false)
+    }
 
     /// Writes the key as an entry of an RDB file, without holding all of a large value in memory.
     fn export(&self, kv: &mut dyn Kv, key: &Key<'_>, version: Version, out: &mut Chunks<'_>) -> Exported;
@@ -167,6 +172,31 @@ impl Key<'_> {
     /// Encodes the key's value as a DUMP payload.
     pub fn dump(&self, kv: &mut dyn Kv, print_score: PrintScore) -> Result<Bytes, StoreError> {
         self.record.kind.implementation().dump(kv, self, print_score)
+    }
+
+    /// Passes the same payload to `emit` in pieces.
+    pub fn dump_in_pieces(
+        &self,
+        kv: &mut dyn Kv,
+        print_score: PrintScore,
+        mut emit: impl FnMut(&[u8]),
+    ) -> Exported {
+        let mut crc = 0;
+        let mut emit_summed = |piece| {
+            if let Piece::Bytes(bytes) = piece {
+                crc = crc64(crc, &bytes);
+                emit(&bytes);
+            }
+        };
+        let mut out = Chunks { bytes: BytesMut::new(), emit: &mut emit_summed };
+        if self.record.large && self.record.kind.implementation().dump_large(kv, self, &mut out)? {
+            out.bytes.put_u16_le(VERSION);
+            out.flush();
+            emit(&crc.to_le_bytes());
+        } else {
+            self.dump(kv, print_score)?.chunks(export::CHUNK_BYTES).for_each(emit);
+        }
+        Ok(())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::export::Counted;
 use super::{
     Chunks, DataType, Decoded, Dialect, Exported, Input, Key, MemKv, PrintScore, RestoreError, Target, Type,
     Value, Version, check_elements, expect_new,
@@ -30,6 +31,13 @@ impl DataType for Sets {
 
     fn dump(&self, kv: &mut dyn Kv, key: &Key<'_>, _: PrintScore) -> Result<Bytes, StoreError> {
         Ok(set::dump_set(&key.record, &Elements::of(&key.record, key.db, key.name)?.all(kv)?))
+    }
+
+    fn dump_large(&self, kv: &mut dyn Kv, key: &Key<'_>, out: &mut Chunks<'_>) -> Result<bool, StoreError> {
+        let stored = Elements::of(&key.record, key.db, key.name)?;
+        let mut members = Counted::of_dump(out, set::SET, stored.len()?);
+        stored.each(kv, &mut |member, _| members.add(|out| put_string(out, member)))?;
+        members.finish().map(|()| true)
     }
 
     fn export(&self, kv: &mut dyn Kv, key: &Key<'_>, _: Version, out: &mut Chunks<'_>) -> Exported {

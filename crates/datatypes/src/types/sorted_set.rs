@@ -1,14 +1,17 @@
 //! Implements [`DataType`] for sorted sets.
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 
+use super::export::Counted;
 use super::{
     Chunks, DataType, Decoded, Dialect, Exported, Input, Key, MemKv, PrintScore, RestoreError, Target, Value,
     Version, check_elements, expect_new,
 };
-use crate::rdb_codec::sorted;
-use crate::rdb_codec::write::put_string;
+use crate::rdb_codec::sorted::{self, put_member};
 use crate::{Boundary, Kv, Record, Scored, SortedSet, StoreError, key};
+
+/// The members that DUMP reads at once.
+const PAGE_MEMBERS: u64 = 1024;
 
 pub(super) struct SortedSets;
 
@@ -27,14 +30,26 @@ impl DataType for SortedSets {
         Ok(sorted::dump_sorted_set(&elements, !key.record.is_compact(), print_score))
     }
 
+    fn dump_large(&self, kv: &mut dyn Kv, key: &Key<'_>, out: &mut Chunks<'_>) -> Result<bool, StoreError> {
+        let set = SortedSet::of(&key.record, key.db, key.name)?;
+        let len = set.len()?;
+        let mut members = Counted::of_dump(out, sorted::DOUBLES, len);
+        // Redis begins with the highest score.
+        for page in (0..len.div_ceil(PAGE_MEMBERS)).rev() {
+            for Scored { member, score } in
+                set.slice(kv, page * PAGE_MEMBERS..(page + 1) * PAGE_MEMBERS)?.iter().rev()
+            {
+                _ = members.add(|out| put_member(out, member, *score));
+            }
+        }
+        members.finish().map(|()| true)
+    }
+
     fn export(&self, kv: &mut dyn Kv, key: &Key<'_>, _: Version, out: &mut Chunks<'_>) -> Exported {
         let set = SortedSet::of(&key.record, key.db, key.name)?;
         let mut members = key.start_collection(out, sorted::DOUBLES, set.len()?);
         set.scan(kv, &Boundary::start(), &mut |member, score| {
-            members.add(|out| {
-                put_string(out, member);
-                out.put_f64_le(score);
-            })
+            members.add(|out| put_member(out, member, score))
         })?;
         members.finish()
     }

@@ -1,10 +1,9 @@
 //! The handler of BITOP, whose keys must all be in one group.
 
-use bytes::Bytes;
 use datatypes::bits::{self, Operation};
-use datatypes::{Event, StringForm, Type, WriteView};
+use datatypes::{Event, Text, Type, WriteView};
 
-use super::super::{Outcome, count, keyspace, remove, string_bytes};
+use super::super::{Outcome, count, keyspace, remove, string_at};
 use crate::args::is;
 use crate::error::BitError;
 use crate::{Args, CommandError, Cx};
@@ -12,6 +11,8 @@ use crate::{Args, CommandError, Cx};
 /// The maximum total size of BITOP's source strings, counting a repeated key each time. Processing this much
 /// takes seconds.
 const SOURCES_BYTES_MAX: usize = 8 << 30;
+/// The bytes of the sources and the result that are in memory at once.
+const PIECES_BYTES: usize = 4 << 20;
 
 /// Executes `BITOP operation destination key [key …]`. A missing key counts as an empty string,
 /// shorter strings are padded with zeros, and an empty result deletes the destination.
@@ -29,25 +30,32 @@ pub fn bitop(kv: &mut dyn WriteView, args: &Args<'_>, cx: &Cx) -> Outcome {
     if let Some(text) = too_few.filter(|_| args.len() < 4) {
         return Err(CommandError::Specific(text));
     }
-    let mut sources: Vec<Bytes> = Vec::with_capacity(args.from(2).len());
+    let mut sources = Vec::with_capacity(args.from(2).len());
     let mut room = SOURCES_BYTES_MAX;
     for key in args.from(2) {
-        let source = string_bytes(kv, key, cx)?.unwrap_or_default();
+        let source = string_at(kv, key, cx)?.unwrap_or_default();
         room = room.checked_sub(source.len()).ok_or(CommandError::TooMuchAtOnce)?;
         sources.push(source);
     }
-    let len = sources.iter().map(Bytes::len).max().unwrap_or(0);
+    let len = sources.iter().map(Text::len).max().unwrap_or(0);
     let mut keyspace = keyspace(kv, cx);
     let destination = keyspace.entry(args.at(1)?)?;
     if len == 0 {
         remove(&mut keyspace, args.at(1)?, destination);
     } else {
-        datatypes::memory::check(len)?;
-        let mut result = vec![0; len];
-        bits::combine(operation, &sources.iter().map(|source| &source[..]).collect::<Vec<_>>(), &mut result);
-        drop(sources);
         keyspace.notify_overwritten(cx.db, args.at(1)?, destination.kind(), Type::String);
-        keyspace.put_string_as(destination, &result, StringForm::Raw, None);
+        keyspace.put_string_in_pieces(
+            destination,
+            (len, PIECES_BYTES.div_ceil(sources.len() + 1)),
+            |kv, range| {
+                let pieces: Vec<_> =
+                    sources.iter().map(|source| source.read(kv, range.clone())).collect::<Result<_, _>>()?;
+                datatypes::memory::check(range.len())?;
+                let mut result = vec![0; range.len()];
+                bits::combine(operation, &Vec::from_iter(pieces.iter().map(|piece| &piece[..])), &mut result);
+                Ok(result)
+            },
+        )?;
         keyspace.notify(args.at(1)?, Event::string("set"));
     }
     Ok(count(len))

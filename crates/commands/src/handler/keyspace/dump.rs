@@ -4,14 +4,17 @@ use datatypes::types::{Key, Target};
 use datatypes::{Event, ReadView, Usage, WriteView, key, rdb};
 use resp::Reply;
 
-use super::super::{Outcome, keyspace, print_score, reader, remove};
+use super::super::{Outcome, items::Body, keyspace, print_score, reader, remove};
 use crate::args::{int, is};
 use crate::{Args, CommandError, Cx};
 
 pub fn dump(kv: &mut dyn ReadView, args: &Args<'_>, cx: &Cx) -> Outcome {
     let name = args.at(0)?;
     let Some(record) = reader(kv, cx).lookup(name)? else { return Ok(Reply::Null) };
-    Ok(Reply::Bulk(Key { db: cx.db, name, record, now_ms: cx.now_ms }.dump(kv, print_score)?))
+    let key = Key { db: cx.db, name, record, now_ms: cx.now_ms };
+    let Some(mut body) = Body::of(cx) else { return Ok(Reply::Bulk(key.dump(kv, print_score)?)) };
+    key.dump_in_pieces(kv, print_score, |piece| body.extend(piece))?;
+    Ok(body.into_string())
 }
 
 /// Executes `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME s | FREQ n]`.

@@ -9,6 +9,9 @@ use datatypes::{Elements, List, ReadView, SortedSet, Type};
 use super::super::reader;
 use crate::{CommandError, Cx};
 
+/// The elements that are read at once.
+const PAGE_ELEMENTS: u64 = 4096;
+
 /// The collection that SORT reads its elements from; a missing key counts as an empty list.
 pub enum Source {
     List(List),
@@ -40,11 +43,28 @@ impl Source {
     }
 
     /// Returns the elements at the indices `places`. A set has no order, so all its members are returned.
-    pub fn read(self, kv: &mut dyn ReadView, places: Range<u64>) -> Result<Vec<Bytes>, CommandError> {
+    pub fn read(&mut self, kv: &mut dyn ReadView, places: Range<u64>) -> Result<Vec<Bytes>, CommandError> {
         Ok(match self {
-            Self::List(mut list) => list.range(kv, places.start, End::Front, places.end - places.start)?,
+            Self::List(list) => list.range(kv, places.start, End::Front, places.end - places.start)?,
             Self::Set(members) => members.all(kv)?.into_iter().map(|member| member.name).collect(),
             Self::SortedSet(set) => set.slice(kv, places)?.into_iter().map(|scored| scored.member).collect(),
         })
+    }
+
+    /// Returns some elements from a cursor on, which is 0 at first. Advances the cursor, to `None` after the last.
+    pub fn next_page(
+        &mut self,
+        kv: &mut dyn ReadView,
+        cursor: &mut Option<u64>,
+    ) -> Result<Option<Vec<Bytes>>, CommandError> {
+        let Some(from) = *cursor else { return Ok(None) };
+        if let Self::Set(members) = self {
+            let page = members.page(kv, from, PAGE_ELEMENTS as usize)?;
+            *cursor = page.next.map(u64::from);
+            return Ok(Some(page.elements.into_iter().map(|member| member.name).collect()));
+        }
+        let len = self.len()?;
+        *cursor = Some(from + PAGE_ELEMENTS).filter(|next| *next < len);
+        self.read(kv, from..cursor.unwrap_or(len)).map(Some)
     }
 }

@@ -12,6 +12,9 @@ use super::read::Options;
 use super::{StreamError, Windows, open, parse_id, read_in_group, show_entry, show_id, touch_consumer};
 use crate::{Args, CommandError, Cx};
 
+/// The number of lookups that cost as much as beginning a scan.
+const LOOKUPS_PER_SCAN: usize = 8;
+
 /// Executes `XREADGROUP GROUP group consumer [COUNT n] [BLOCK ms] [CLAIM ms] [NOACK] STREAMS key … id …`.
 ///
 /// The id `>` delivers new entries; any other id redelivers the consumer's pending entries after that id.
@@ -90,10 +93,18 @@ fn deliver_new(
     let claimed = shown.len();
     let mut windows = Windows::after(stream, group.group().last, options.max_count - claimed);
     while let Some(entries) = windows.next(kv)? {
+        // Only an XGROUP SETID or an XCLAIM with FORCE leaves pending entries ahead of the group.
+        let are_new = match &entries[..] {
+            [first, ..] if entries.len() >= LOOKUPS_PER_SCAN => {
+                stream.pending_ids(kv, group.group(), first.id, 1)?.is_empty()
+            }
+            _ => false,
+        };
+        let deliver = if are_new { GroupEdit::deliver_first } else { GroupEdit::deliver };
         for entry in entries {
             group.advance(entry.id);
             if !options.noack {
-                group.deliver(kv, entry.id, Pending::new(consumer, now, 1))?;
+                deliver(group, kv, entry.id, Pending::new(consumer, now, 1))?;
             }
             shown.push(if options.claim_ms.is_some() {
                 show_claimed(entry, 0, 0)
