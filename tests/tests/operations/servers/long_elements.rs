@@ -1,4 +1,4 @@
-//! Tests commands that delete or pass long elements, on servers in 512 MiB.
+//! Tests commands that delete or pass long elements, or make large values, on servers in 512 MiB.
 
 use std::time::{Duration, SystemTime};
 
@@ -6,7 +6,7 @@ use miraft_tests::{
     clock::Clock,
     hosts::Hosts,
     memory_limit::MemoryLimit,
-    resp::{Connection, encode, play, run},
+    resp::{Connection, encode, play, run, send_all},
     wait,
 };
 
@@ -125,5 +125,50 @@ async fn three_servers_in_512_megabytes_scan_and_expire_long_keys_of_many_groups
     wait::until_true("all have expired", TIMEOUT, async || run(&mut client, "DBSIZE").await == "0").await;
     for host in 1..=3 {
         play(&mut hosts.client(host).await, "DBSIZE => 0").await;
+    }
+}
+
+/// Sends a command that may take minutes to make the key `result`, and returns its reply. Meanwhile another client must get its answers.
+async fn run_beside_writes(client: &mut Connection, other: &mut Connection, command: &str) -> String {
+    client.write(&encode(command.split(' '))).await.unwrap();
+
+    wait::until_true("the result exists", Duration::from_mins(10), async || {
+        play(other, "SET other 1 => OK").await;
+        run(other, "EXISTS result").await == "1"
+    })
+    .await;
+    client.read().await.unwrap().to_string()
+}
+
+#[tokio::test]
+#[ignore = "writes ten million members"]
+async fn two_sets_of_five_million_members_are_united_in_512_megabytes() {
+    let Some((hosts, _limit, mut client)) = server_in_512_megabytes().await else { return };
+    for first in (0..5_000_000).step_by(5000) {
+        let members = |factor| {
+            Vec::from_iter((first..first + 5000).map(|at| format!("user:{}", factor * at))).join(" ")
+        };
+        send_all(&mut client, [format!("SADD all {}", members(1)), format!("SADD even {}", members(2))])
+            .await;
+    }
+    let mut other = hosts.client(1).await;
+    assert_eq!(run_beside_writes(&mut client, &mut other, "SUNIONSTORE result all even").await, "7500000");
+    play(&mut client, "SMISMEMBER result user:4999999 user:5000001 user:9999998 => [1 0 1]").await;
+}
+
+#[tokio::test]
+#[ignore = "writes four gigabytes"]
+async fn a_hash_of_two_gigabytes_is_copied_in_512_megabytes() {
+    let Some((hosts, _limit, mut client)) = server_in_512_megabytes().await else { return };
+    let value = |at: usize| format!("{at:09}-").repeat(100);
+    for first in (0..2_000_000).step_by(1000) {
+        let fields = Vec::from_iter((first..first + 1000).map(|at| format!("{at} {}", value(at))));
+        send_all(&mut client, [format!("HSET hash {}", fields.join(" "))]).await;
+    }
+    let mut other = hosts.client(1).await;
+    assert_eq!(run_beside_writes(&mut client, &mut other, "COPY hash result").await, "1");
+    play(&mut client, "DEL hash => 1\nHLEN result => 2000000").await;
+    for at in (0..2_000_000).step_by(9973) {
+        assert_eq!(run(&mut client, &format!("HGET result {at}")).await, value(at));
     }
 }
