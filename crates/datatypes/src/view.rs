@@ -200,6 +200,11 @@ pub trait ScanContext {
     /// Sets whether the command reads the store's copies of lent keys.
     fn ignore_loans(&mut self, _ignores: bool) {}
 
+    /// Checks that no unfinished command can still extend the life of the key with this head record, of which something has expired.
+    fn admit_expired(&mut self, _head: &[u8]) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Returns a function that gives the time since this call.
     fn stopwatch(&self) -> Box<dyn Fn() -> Duration> {
         Box::new(Duration::default)

@@ -141,6 +141,41 @@ async fn long_commands_over_groups_are_jobs() {
 }
 
 #[tokio::test]
+async fn the_commands_that_wait_for_the_borrowed_key_of_a_script_get_busy() {
+    let cluster = TestCluster::start_with(|config| three_groups(one_server(config))).await;
+    let [mut client, mut sender] = [cluster.connect().await, cluster.connect().await];
+    play(&mut client, "CONFIG SET busy-reply-threshold 300 => OK").await;
+    sender.write(&encode(["EVAL", ENDLESS, "2", "a", "b"])).await.unwrap();
+    wait::until_true("it is a job", TIMEOUT, async || run(&mut client, "INFO").await.contains("job=1")).await;
+    for command in ["SET a 1", "SET b 1", "MSET c 1 b 1", "MSET {a}n 1 b 1", "SCAN 0 COUNT 1000"] {
+        assert!(run(&mut client, command).await.starts_with("-BUSY"), "{command}");
+    }
+    play(&mut client, "MSET {a}n 1 {b}n 1 c 1 => OK\nSCRIPT KILL => OK\nEXISTS a b => 0").await;
+}
+
+#[tokio::test]
+async fn no_read_of_all_keys_sees_one_expire_whose_life_a_job_may_extend() {
+    let cluster = TestCluster::start_with(|config| three_groups(one_server(config))).await;
+    let [mut client, mut sender] = [cluster.connect().await, cluster.connect().await];
+    play(&mut client, "FT.CREATE index SCHEMA f TAG => OK\nCONFIG SET busy-reply-threshold 300 => OK").await;
+    for key in ["a", "b"] {
+        play(&mut client, &format!("HSET {key} f x => 1\nPEXPIRE {key} 1500 => 1\nSET c 1 PX 1500 => OK"))
+            .await;
+        sender.write(&encode(["EVAL", ENDLESS, "2", "{a}home", key])).await.unwrap();
+        let is_due = async || {
+            run(&mut client, "INFO").await.contains("job=1") && run(&mut client, "EXISTS c").await == "0"
+        };
+        wait::until_true("the key is due", TIMEOUT, is_due).await;
+        for command in ["KEYS *", "FT.SEARCH index * NOCONTENT"] {
+            let reply = run(&mut client, command).await;
+            assert!(reply.starts_with("-BUSY"), "{key}: {command}: {reply}");
+        }
+        play(&mut client, "SCRIPT KILL => OK\nKEYS * => []\nFT.SEARCH index * NOCONTENT => [0]").await;
+        assert!(sender.read().await.unwrap().to_string().starts_with("-ERR Script killed"));
+    }
+}
+
+#[tokio::test]
 async fn observers_learn_of_a_long_write() {
     let cluster = TestCluster::start_with(|config| eager(one_server(config))).await;
     let mut client = cluster.connect().await;

@@ -214,6 +214,7 @@ impl Finder<'_, '_> {
         for id in (Postings { cx: self.cx, index: self.index, balls: &[] }).due()? {
             let old = Document::decode(&self.cx.record(self.index, id)?)?;
             let Context { kv, db, now_ms, .. } = self.cx;
+            kv.admit_expired(&datatypes::key::head(*db, &old.key))?;
             let source = Source::open(*kv, &self.index.definition, (*db, old.key.clone()), *now_ms)?;
             let derived = source.map(|mut source| derive(*kv, &mut source, Some(&old))).transpose()?;
             self.due.insert(id, derived.map(|derived| derived.document).filter(Document::is_indexed));

@@ -39,6 +39,7 @@ impl Evaluator {
             let ran = script.begun.elapsed();
             let waiting = self.pending.loans().runs_behind(job);
             self.refuse_runs_behind_script(waiting, ran, script.is_function);
+            self.announce_script_of_job(job, ran, script.is_function);
             let Some(incoming) = self.table.get(Wait::Job, session) else { continue };
             incoming.sink.push_running(RunningScript {
                 group: self.shared.group.0,

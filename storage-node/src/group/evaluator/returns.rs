@@ -11,7 +11,7 @@ use super::{
     Evaluator,
     jobs::{Remainder, Remains},
 };
-use crate::group::{loans::changes::Slices, store::state::GroupState};
+use crate::group::{loans::changes::Slices, schedule::ENTRY_BYTES_MAX, store::state::GroupState};
 
 /// A return of which slices are left.
 pub(super) struct LongReturn {
@@ -28,9 +28,12 @@ impl Evaluator {
         returned: LoanReturn,
         now: Instant,
     ) {
-        let is_repeated =
-            |it: &Remainder| it.job == returned.number && matches!(it.remains, Remains::Return(_));
-        if self.jobs.remainders.iter().any(is_repeated) || !self.has_room_to_take(&returned) {
+        // A home whose log was set back returns its keys unchanged, which must not leave a value half written.
+        let is_being_written = |it: &Remainder| match &it.remains {
+            Remains::Return(long) => long.returned.loans.iter().any(|loan| returned.loans.contains(loan)),
+            _ => false,
+        };
+        if self.jobs.remainders.iter().any(is_being_written) || !self.has_room_to_take(&returned) {
             return;
         }
         if let Some(slices) = self.slices_of(&returned) {
@@ -40,6 +43,12 @@ impl Evaluator {
             let (job, after) = (returned.number, self.pending.latest_entry());
             let remains = Remains::Return(Box::new(LongReturn { home, returned, slices }));
             return self.jobs.remainders.push_back(Remainder { job, after, remains });
+        }
+        let lender = self.pending.loans().lender();
+        if returned.number == 0
+            && returned.loans.iter().any(|loan| lender.has(loan) && lender.is_changing(&loan.key))
+        {
+            tracing::error!(group = %self.shared.group, %home, "a group has lost changes of which this one has written a part: run `miraft cluster verify`");
         }
         self.linger(now);
         self.observers.awaited.writer = Some(home);
@@ -56,7 +65,7 @@ impl Evaluator {
     }
 
     fn slices_of(&mut self, returned: &LoanReturn) -> Option<Slices> {
-        let slices = Slices::of(&returned.changes, self.shared.settings.slice_records())?;
+        let slices = Slices::of(&returned.changes, self.shared.settings.slice_records(), ENTRY_BYTES_MAX)?;
         let may_slice = self.leadership.facts().format.allows(Feature::Jobs) && !self.executor.room.is_last;
         (may_slice && self.has_loans_of(returned)).then_some(slices)
     }

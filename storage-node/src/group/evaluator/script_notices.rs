@@ -50,10 +50,25 @@ impl Evaluator {
         self.send_to_all(&LoanScript {
             ran_ms: script.ran_alone().as_millis() as u64,
             is_function: script.is_function,
-            is_over: false,
             lenders,
+            ..LoanScript::default()
         });
         self.wait_for_script(self.shared.group, &[]);
+    }
+
+    /// Lets all groups refuse the runs that have waited for long for the borrowed keys of a script's job.
+    pub(super) fn announce_script_of_job(&mut self, job: u64, ran: Duration, is_function: bool) {
+        let keys_of_job = self.pending.loans().home().names_kept_by(job);
+        if ran >= INTERVAL && !keys_of_job.is_empty() {
+            let script = LoanScript {
+                ran_ms: ran.as_millis() as u64,
+                is_function,
+                keys_of_job,
+                ..LoanScript::default()
+            };
+            self.send_to_all(&script);
+            self.relay_script(self.shared.group, &script);
+        }
     }
 
     pub(super) fn announce_end_of_script(&mut self) {
@@ -83,6 +98,10 @@ impl Evaluator {
     /// Passes a notice on to the proxies whose runs the script holds up, as if it ran in this group.
     pub(super) fn relay_script(&mut self, home: GroupId, script: &LoanScript) {
         let LoanScript { ran_ms, is_function: function, is_over: over, .. } = *script;
+        if !script.keys_of_job.is_empty() {
+            let sessions = self.pending.loans().runs_that_claim(&script.keys_of_job);
+            return self.refuse_runs_behind_script(sessions, Duration::from_millis(ran_ms), function);
+        }
         let mut sinks = Vec::new();
         // The runs of this group may need keys of that one.
         self.pending.loans().note_script_delay(INTERVAL);

@@ -57,6 +57,8 @@ pub struct Misses {
     pub(super) gap_count: usize,
     gap_bytes: usize,
     pub(super) breadth: Cell<Breadth>,
+    /// True if a job holds one of the missed keys.
+    pub(super) is_held: Cell<bool>,
     /// The bytes that the attempt has read, of borrowed records and of the group's own.
     pub(super) read_bytes: usize,
     /// The number of the attempt's reads while it was void.

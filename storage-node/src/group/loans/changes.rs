@@ -97,12 +97,12 @@ pub struct Slices {
 }
 
 impl Slices {
-    /// Returns `None` unless there are more than `records_max` records, and no change concerns whole databases.
-    pub fn of(encoded: &Bytes, records_max: usize) -> Option<Self> {
+    /// Returns `None` unless the changes exceed one of the two limits, and no change concerns whole databases.
+    pub fn of(encoded: &Bytes, records_max: usize, bytes_max: usize) -> Option<Self> {
         let rest = &mut &encoded[..];
         let ReturnedChanges { flushed, ranges, swaps, .. } = ReturnedChanges::take_beginning(rest).ok()?;
         let records = encoded.slice_ref(rest);
-        let is_long = (0..=records_max).all(|_| take_record(rest).is_ok());
+        let is_long = records.len() > bytes_max || (0..=records_max).all(|_| take_record(rest).is_ok());
         (is_long && flushed == 0 && swaps.is_empty())
             .then(|| Self { ranges, left: [records.clone(), records] })
     }
@@ -256,15 +256,15 @@ mod tests {
         let records = [head.clone(), part(1), part(2), part(3)].map(record).into();
         let changes =
             ReturnedChanges { ranges: vec![(part(0), part(9))], records, ..ReturnedChanges::default() };
-        assert!(Slices::of(&changes.encode(), 4).is_none());
-        let mut slices = Slices::of(&changes.encode(), 3).unwrap();
+        assert!(Slices::of(&changes.encode(), 4, usize::MAX).is_none());
+        let mut slices = Slices::of(&changes.encode(), 3, usize::MAX).unwrap();
         let mut take = || {
             let slice = slices.take(2, 100).unwrap();
             (slice.ranges.len(), Vec::from_iter(slice.records.into_iter().map(|record| record.name)))
         };
         assert_eq!([take(), take()], [(1, vec![part(1), part(2)]), (0, vec![part(3), head.clone()])]);
         assert!(slices.take(2, 100).unwrap().records.is_empty() && slices.is_empty());
-        assert!(Slices::of(&ReturnedChanges { flushed: 1, ..changes }.encode(), 3).is_none());
+        assert!(Slices::of(&ReturnedChanges { flushed: 1, ..changes }.encode(), 3, usize::MAX).is_none());
     }
 
     #[test]

@@ -106,6 +106,23 @@ impl Loans {
         &self.holds
     }
 
+    /// Returns true if the command reads keys although they are lent, perhaps to a job that began before they expired.
+    #[inline]
+    pub fn passes_loans(&self) -> bool {
+        self.access == Access::Instant && self.lender.has_loans()
+    }
+
+    /// Returns the holds, and a further one for such keys.
+    pub fn holds_and_passed_loans(&self) -> Holds {
+        let mut holds = self.holds.clone();
+        if self.passes_loans() {
+            let heads = self.lender.loans().filter_map(|(name, ..)| key::parse_head(name));
+            let keys = KeySet::Only(Arc::new(heads.map(|head| KeySet::hash_of(head.db, head.key)).collect()));
+            holds.0.push(Hold { job: 0, keys, is_exclusive: false });
+        }
+        holds
+    }
+
     /// Gives a job these keys, in place of those that it has.
     pub fn hold(&mut self, job: u64, keys: KeySet, is_exclusive: bool) {
         self.release(job);
@@ -124,6 +141,7 @@ impl Loans {
     pub fn miss_held(&mut self, name: Bytes) {
         if self.access != Access::Scout && self.misses.keys.last() != Some(&name) {
             self.misses.keys.push(name);
+            self.misses.is_held.set(true);
         }
     }
 
@@ -131,6 +149,7 @@ impl Loans {
     pub fn admit_all_held(&self, usage: Use) -> bool {
         let is_free = self.access == Access::Unchecked || !self.holds.forbid_name(&[], usage);
         if !is_free {
+            self.misses.is_held.set(true);
             self.misses.breadth.set(self.misses.breadth.get().max(Breadth::OwnGroup));
         }
         is_free
@@ -152,7 +171,9 @@ impl Loans {
     /// Returns the sessions of the runs that wait for the keys of a job.
     pub fn runs_behind(&self, job: u64) -> Vec<u64> {
         let waiting = self.wait_queue.runs().filter(|(_, run)| {
-            let mut holds = self.holds.against(run.usage()).filter(|hold| hold.job == job);
+            // A read waits for a held key that has expired.
+            let usage = if run.has_met_hold { Use::Write } else { run.usage() };
+            let mut holds = self.holds.against(usage).filter(|hold| hold.job == job);
             holds.any(|hold| run.claims().any(|name| self.is_own(name) && hold.keys.meets(name)))
         });
         waiting.filter_map(|(_, run)| Some(run.batch()?.session)).collect()

@@ -36,6 +36,15 @@ impl Loans {
         self.home.hand_to_job(job, keys);
     }
 
+    /// Returns the sessions of the runs that claim one of these sorted names.
+    pub fn runs_that_claim(&self, names: &[Bytes]) -> Vec<u64> {
+        let waiting = self
+            .wait_queue
+            .runs()
+            .filter(|(_, run)| run.claims().any(|name| names.binary_search(name).is_ok()));
+        waiting.filter_map(|(_, run)| Some(run.batch()?.session)).collect()
+    }
+
     pub fn read_for_job(&mut self, read: LoanRead) {
         self.home.read_for_job(read, &mut self.outbox, Instant::now());
     }

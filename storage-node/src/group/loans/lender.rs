@@ -34,6 +34,8 @@ struct Loan {
     /// The limit of the request on the bytes that the loan carries; 0 if there is none.
     bytes_max: u32,
     since: Instant,
+    /// The ticket that waited for all keys when the loan was made, if one did.
+    overtook: Option<Ticket>,
     /// The oldest ticket with which the loan was recalled.
     recalled: Ticket,
     /// The time of the last recall, or `since`.
@@ -42,7 +44,16 @@ struct Loan {
 
 impl Loan {
     fn new(home: GroupId, request: u64, id: u64, now: Instant) -> Self {
-        Self { home, request, id, bytes_max: 0, since: now, recalled: Ticket::YOUNGEST, recalled_at: now }
+        Self {
+            home,
+            request,
+            id,
+            bytes_max: 0,
+            since: now,
+            overtook: None,
+            recalled: Ticket::YOUNGEST,
+            recalled_at: now,
+        }
     }
 
     fn is_stuck(&self, timeouts: Timeouts, now: Instant) -> bool {
@@ -256,7 +267,7 @@ impl Lender {
         !self.changing.is_empty()
     }
 
-    pub(super) fn is_changing(&self, name: &[u8]) -> bool {
+    pub fn is_changing(&self, name: &[u8]) -> bool {
         self.changing.contains(name)
     }
 
@@ -309,9 +320,10 @@ impl Lender {
     }
 
     /// Returns the wish for all keys, or nobody's while a loan is stuck, so that a dead home does not stop the other loans.
+    /// A loan that has overtaken the wish does not count, or overlapping jobs would starve that.
     fn unless_stuck(&self, wish: Ticket, now: Instant) -> Ticket {
         let is_stuck = || {
-            self.loans.values().any(|loan| loan.is_stuck(self.timeouts, now))
+            self.loans.values().any(|loan| loan.is_stuck(self.timeouts, now) && loan.overtook != Some(wish))
                 || self.bookings.oldest().is_some_and(|(_, since)| now >= since + self.timeouts.stuck())
         };
         if wish == Ticket::YOUNGEST || is_stuck() { Ticket::YOUNGEST } else { wish }
@@ -329,7 +341,10 @@ impl Lender {
         if self.requests.is_empty() || self.loan_of_all().is_some() {
             return Vec::new();
         }
-        let for_all = self.unless_stuck(self.wish_for_all(group, wait_queue), now);
+        let wish = self.wish_for_all(group, wait_queue);
+        let for_all = self.unless_stuck(wish, now);
+        // A move ends jobs, and has no ticket of its own.
+        let overtook = (wish != Ticket::OLDEST).then_some(wish);
         let mut lent = Vec::new();
         // The name of all keys comes last, so it is not lent beside an older request for a single key.
         for name in names {
@@ -350,8 +365,11 @@ impl Lender {
             if waiting.is_empty() {
                 self.requests.remove(name);
             }
-            let loan =
-                Loan { bytes_max: request.bytes_max, ..Loan::new(request.home, request.id, ids.next(), now) };
+            let loan = Loan {
+                bytes_max: request.bytes_max,
+                overtook,
+                ..Loan::new(request.home, request.id, ids.next(), now)
+            };
             effects.put(&record_key(name), loan.encode().as_flattened());
             lent.push((loan.home, loan.name(name)));
             assert!(self.loan_of_all().is_none(), "no key is lent beside its whole group");

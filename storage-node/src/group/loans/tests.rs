@@ -80,6 +80,24 @@ fn an_old_loan_is_recalled_for_a_command_on_all_keys_and_stops_no_other_loan() {
 }
 
 #[test]
+fn overlapping_long_loans_do_not_starve_a_command_on_all_keys() {
+    let mut loans = Loans::new(LENDER, 0, Planted::default());
+    let mut effects = EffectsBuilder::default();
+    let start = Instant::now();
+    let mut request = |loans: &mut Loans, key: Bytes, time_ms: u64, periods: u32| {
+        let now = start + periods * Timeouts::default().stuck();
+        let request = LoanRequest { key, id: time_ms, ticket: ticket(time_ms).encode(), bytes_max: 0 };
+        loans.lender.add_request(GroupId(1), request, now);
+        loans.lend(&mut effects, (|_: &[u8]| true, true), false, now).pop()
+    };
+    let (_, first) = request(&mut loans, key::head(0, b"first"), 10, 0).unwrap();
+    assert!(request(&mut loans, all_keys_of(LENDER), 20, 1).is_none());
+    assert!(request(&mut loans, key::head(0, b"second"), 30, 1).is_some());
+    loans.lender.end(&first, &mut EffectsBuilder::default());
+    assert!(request(&mut loans, key::head(0, b"third"), 40, 2).is_none());
+}
+
+#[test]
 fn a_reservation_waits_for_a_distant_home_whose_waiters_precede_later_commands() {
     let mut loans = Loans::new(LENDER, 0, Planted::default());
     loans.follow_slots(&SlotSet::all());

@@ -170,6 +170,7 @@ impl Loans {
     }
 
     fn claim_missed(&mut self, ticket: Ticket, misses: Misses, directory: &Directory, now: Instant) {
+        self.wait_queue.run_mut(ticket).has_met_hold = misses.is_held.get();
         let Some(mut loans) = self.read_missed(ticket, &misses, now) else { return };
         let Misses { mut keys, gaps, gap_count, breadth, read_bytes, .. } = misses;
         let reads = !loans.is_empty();

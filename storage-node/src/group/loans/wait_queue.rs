@@ -83,6 +83,8 @@ pub struct Run {
     patience_losses: u32,
     /// True if the run is not tried before the next tick.
     pub is_resting: bool,
+    /// True if the run's last attempt has missed a key that a job holds.
+    pub(super) has_met_hold: bool,
     /// The number of attempts that have found further keys, and the number of times that the run was scouted.
     pub discoveries: u32,
     pub scoutings: u32,
@@ -210,6 +212,7 @@ impl WaitQueue {
             progressed_at: now,
             patience_losses: 0,
             is_resting: false,
+            has_met_hold: false,
             discoveries: 0,
             scoutings: 0,
             waste: 0,

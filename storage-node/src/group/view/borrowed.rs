@@ -212,7 +212,9 @@ impl View<'_> {
         match (key::parse_part(span.from), key::slot_of_stored(span.from)) {
             (Some(part), _) if self.is_foreign(part.slot) => self.scan_borrowed(None, span, visit),
             (None, Some(_)) if self.admit_all()? => self.list_all(span, visit),
-            (None, Some(_)) if self.has_holds() => self.scan_beside_holds(span, visit),
+            (None, Some(_)) if self.has_holds() || self.overlay.loans.passes_loans() => {
+                self.scan_beside_holds(span, visit)
+            }
             _ if self.overlay.loans.turn().is_none() => self.scan_own(span, visit),
             _ => {
                 let mut bytes = 0;

@@ -10,7 +10,7 @@ use datatypes::{DatabaseMap, StoreError, key, kv::Visit, record};
 
 use super::View;
 use crate::group::{
-    loans::{KeySet, Use},
+    loans::{Access, KeySet, Use},
     store::Span,
 };
 
@@ -53,14 +53,28 @@ impl View<'_> {
         Ok(())
     }
 
-    /// Scans slots, and misses a held key that has expired, because its job may yet extend its life.
+    /// Misses an expired key whose life a job may yet extend.
+    pub(super) fn miss_if_undecided(&mut self, stored: &[u8]) -> Result<(), StoreError> {
+        let loans = &self.overlay.loans;
+        let is_undecided = self.has_holds() && self.is_held(stored, Use::Write)
+            || loans.passes_loans() && loans.lender().borrower_of(&self.own_name(stored)).is_some();
+        if is_undecided && loans.access() != Access::Unchecked { self.miss_expired(stored) } else { Ok(()) }
+    }
+
+    fn miss_expired(&mut self, stored: &[u8]) -> Result<(), StoreError> {
+        self.held_key = Some(self.own_name(stored));
+        self.miss_held_key();
+        Err(StoreError::NotCached)
+    }
+
+    /// Scans slots, and misses such a key.
     pub(super) fn scan_beside_holds(
         &mut self,
         span: Span<'_>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
         let now_ms = self.overlay.facts.time_ms;
-        let holds = self.overlay.loans.holds().clone();
+        let holds = self.overlay.loans.holds_and_passed_loans();
         let databases = self.overlay.databases(self.state).0.0.to_vec();
         let mut held = None;
         self.scan_own(span, &mut |stored, value| {
@@ -76,10 +90,7 @@ impl View<'_> {
             }
             visit(stored, value)
         })?;
-        let Some(held) = held else { return Ok(()) };
-        self.held_key = Some(self.own_name(&held));
-        self.miss_held_key();
-        Err(StoreError::NotCached)
+        held.map_or(Ok(()), |held| self.miss_expired(&held))
     }
 
     /// Makes the command wait for the held key that it has read, if there is one.

@@ -702,6 +702,10 @@ impl ScanContext for View<'_> {
         self.sees_only_own = ignores;
     }
 
+    fn admit_expired(&mut self, head: &[u8]) -> Result<(), StoreError> {
+        self.miss_if_undecided(head)
+    }
+
     fn stopwatch(&self) -> Box<dyn Fn() -> Duration> {
         let begun = tokio::time::Instant::now();
         Box::new(move || begun.elapsed())

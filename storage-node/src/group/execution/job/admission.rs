@@ -174,7 +174,7 @@ impl Execution<'_> {
             named.is_empty() && !is_script(command.id) && command.id != Id::Transaction as u16;
         if command.id == Id::SearchPart as u16 {
             time_ms_max = self.pending.loans().admit_search(&|_| true).unwrap_or_default();
-            is_whole = true;
+            is_whole = !self.incoming.needs_all_keys || self.pending.loans().admit_all_held(Use::Write);
         } else if self.incoming.needs_all_keys {
             // A read comes back also if it has found that a held key has expired.
             is_whole = admit_all(self, Use::Write);
@@ -196,7 +196,7 @@ impl Execution<'_> {
             keys: if is_whole { KeySet::All } else { KeySet::Only(Arc::new(named)) },
             borrowed,
             planted_hold,
-            held: self.pending.holds().list(),
+            held: self.pending.loans().holds_and_passed_loans().list(),
             is_out_of_memory: self.is_out_of_memory,
             time_ms: self.time_ms,
             time_ms_max,

@@ -5,9 +5,12 @@ use commands::{
     wire::{self, WireCommand},
 };
 use datatypes::{Record, key};
-use topology::Feature;
+use topology::{Feature, slot_of};
 
-use crate::group::{execution::Execution, loans::is_blind};
+use crate::group::{
+    execution::Execution,
+    loans::{Use, is_blind},
+};
 
 impl Execution<'_> {
     /// Returns the places of the long commands of the batch, which is a leg. Changes nothing.
@@ -32,7 +35,20 @@ impl Execution<'_> {
                         .key_positions(&inner.args)
                         .any(|at| self.is_large(inner.database(), inner.args[at]));
         });
-        may_be_long && command.is_bookable()
+        may_be_long && command.is_bookable() && self.are_whole(command)
+    }
+
+    /// Returns false if a value of the command may be partly written, or is of another group. Such a command is cut anyway.
+    fn are_whole(&mut self, command: &WireCommand<'_>) -> bool {
+        let loans = self.pending.loans();
+        let mut are_whole = true;
+        command.each_key(&mut |db, name| {
+            let head = key::head(db, name);
+            are_whole &= loans.served().contains(slot_of(name))
+                && !loans.lender().is_changing(&head)
+                && !loans.holds().forbid_name(&head, Use::Read);
+        });
+        are_whole
     }
 
     fn is_large(&mut self, db: u8, name: &[u8]) -> bool {

@@ -5,7 +5,7 @@
 //! - The loan of a job goes back only when that job has committed, or has ended without effect.
 //! - A job waits for no further key, so it is part of no deadlock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proto::v1::{LoanLend, LoanName, LoanRead, LoanRecords, LoanReturn, loan_message::Body};
@@ -18,7 +18,7 @@ use super::{
     unchanged,
 };
 use crate::group::{
-    loans::{Ids, Outbox},
+    loans::{Ids, Outbox, all_keys_of},
     store::effects::EffectsBuilder,
 };
 
@@ -59,6 +59,14 @@ impl Home {
     /// Returns the loans of a job, each with its lender.
     pub fn loans_of_job(&self, job: u64) -> impl Iterator<Item = (GroupId, LoanLend)> {
         self.job_loans.values().filter(move |it| it.job == job).map(|it| (it.lender, it.lend.clone()))
+    }
+
+    /// Returns the names of a job's borrowed keys, and those of all keys of their groups.
+    pub fn names_kept_by(&self, job: u64) -> Vec<Bytes> {
+        let loans = self.job_loans.values().filter(|it| it.job == job);
+        Vec::from_iter(BTreeSet::from_iter(
+            loans.flat_map(|it| [it.name.key.clone(), all_keys_of(it.lender)]),
+        ))
     }
 
     /// Returns the job that has got a key by this request.
