@@ -2,7 +2,9 @@
 
 use local_cluster::{Config, Role};
 use miraft_tests::{
+    clock::Clock,
     cluster::{TestCluster, one_server, three_groups},
+    hosts::Hosts,
     resp::{Connection, Value, encode, play, run},
     wait,
 };
@@ -155,17 +157,21 @@ async fn the_commands_that_wait_for_the_borrowed_key_of_a_script_get_busy() {
 
 #[tokio::test]
 async fn no_read_of_all_keys_sees_one_expire_whose_life_a_job_may_extend() {
-    let cluster = TestCluster::start_with(|config| three_groups(one_server(config))).await;
-    let [mut client, mut sender] = [cluster.connect().await, cluster.connect().await];
+    let dir = tempfile::tempdir().unwrap();
+    let clock = Clock::new(dir.path(), "clock");
+    let mut hosts = Hosts::new(1);
+    let mut server = hosts.server(1);
+    server.env("MIRAFT_META_GROUPS", "3").envs(clock.variables());
+    hosts.spawn(1, server);
+    let [mut client, mut sender] = [hosts.client(1).await, hosts.client(1).await];
     play(&mut client, "FT.CREATE index SCHEMA f TAG => OK\nCONFIG SET busy-reply-threshold 300 => OK").await;
-    for key in ["a", "b"] {
-        play(&mut client, &format!("HSET {key} f x => 1\nPEXPIRE {key} 1500 => 1\nSET c 1 PX 1500 => OK"))
-            .await;
+    for (key, ahead_s) in [("a", 100), ("b", 200)] {
+        play(&mut client, &format!("HSET {key} f x => 1\nEXPIRE {key} 90 => 1\nSET c 1 EX 90 => OK")).await;
         sender.write(&encode(["EVAL", ENDLESS, "2", "{a}home", key])).await.unwrap();
-        let is_due = async || {
-            run(&mut client, "INFO").await.contains("job=1") && run(&mut client, "EXISTS c").await == "0"
-        };
-        wait::until_true("the key is due", TIMEOUT, is_due).await;
+        wait::until_true("it is a job", TIMEOUT, async || run(&mut client, "INFO").await.contains("job=1"))
+            .await;
+        clock.set_ahead(ahead_s);
+        wait::until_true("the key is due", TIMEOUT, async || run(&mut client, "EXISTS c").await == "0").await;
         for command in ["KEYS *", "FT.SEARCH index * NOCONTENT"] {
             let reply = run(&mut client, command).await;
             assert!(reply.starts_with("-BUSY"), "{key}: {command}: {reply}");
