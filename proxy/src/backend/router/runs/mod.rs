@@ -97,6 +97,8 @@ struct Client<S> {
     /// The number of the first command after the last run that a wait queue has deferred as a whole. Those before it go
     /// one by one.
     lone_end: u64,
+    /// The number of the last command that has proved to be long.
+    last_long: Option<u64>,
     /// True if a command of the last run was long, so that those behind it were deferred only to keep their order.
     has_long: bool,
     bundling: Bundling,
@@ -123,6 +125,7 @@ impl<S> Default for Client<S> {
             piped_in_wait_queue: 0,
             queued_run: 0..0,
             lone_end: 0,
+            last_long: None,
             has_long: false,
             bundling: Bundling::default(),
             answered_at_ms: 0,

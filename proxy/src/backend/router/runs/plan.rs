@@ -34,6 +34,9 @@ const FAILED_READS_MAX: u8 = 2;
 /// clients their round trips, but many would wait for each other's keys there.
 const PIPED_IN_WAIT_QUEUES_MAX: usize = 128;
 
+/// The bytes of the first run after a long command. The next command may be long too, and all that follow it are then sent again.
+const AFTER_LONG_BYTES: usize = 8 << 10;
+
 /// The error for a client that must wait until the router releases it or a carrier.
 pub struct Stalled;
 
@@ -229,7 +232,10 @@ impl<S: Recipient> Planner<'_, S> {
         let writes = |&(at, _): &Placed| self.client.commands[at].entry.write;
         let length =
             if writes(&run[0]) { run.len() } else { run.iter().position(writes).unwrap_or(run.len()) };
-        self.fitting(&run[..length], self.router.queues[queue].backlog.batch_bytes_max)
+        let since_long =
+            self.client.last_long.map_or(usize::MAX, |long| (self.client.first - long).max(1) as usize);
+        let bytes_max = since_long.saturating_pow(2).saturating_mul(AFTER_LONG_BYTES);
+        self.fitting(&run[..length], bytes_max.min(self.router.queues[queue].backlog.batch_bytes_max))
     }
 
     /// Returns how many of the first commands begin within `bytes_max`.
@@ -277,7 +283,7 @@ impl<S: Recipient> Planner<'_, S> {
 
     /// Sends the first command, which is long, in a batch of its own.
     fn send_long(&mut self, queue: Option<usize>) -> Result<(), Stalled> {
-        self.client.is_exclusive = true;
+        (self.client.is_exclusive, self.client.last_long) = (true, Some(self.client.first));
         self.send_to_wait_queue(&[(0, queue)])
     }
 

@@ -54,6 +54,19 @@ fn the_leader_executes_a_long_command_that_cannot_be_a_job() {
 }
 
 #[test]
+fn the_runs_after_a_long_command_begin_small() {
+    let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
+    let key = format!("{{b}}{}", "x".repeat(9000));
+    let keys = |count| vec![key.as_str(); count].join(",");
+    worker.submit(Id::Incr, &format!("b,{}", keys(4)));
+    worker.exchange(&[&format!("1: b,{}", keys(4))], &[LONG, DEFERRED, DEFERRED, DEFERRED, DEFERRED]);
+    worker.exchange(&["1 job: b"], &[OK]);
+    worker.exchange(&[&format!("1: {}", keys(1))], &[OK]);
+    worker.exchange(&[&format!("1: {}", keys(3))], &[OK; 3]);
+    worker.has_answered_all();
+}
+
+#[test]
 fn a_job_over_groups_runs_in_the_group_of_its_result() {
     let mut worker = Worker::new(FORMAT, AcrossGroups::Strict);
     worker.submit(Id::Sunionstore, "a b f");
