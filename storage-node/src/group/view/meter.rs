@@ -23,6 +23,10 @@ const PROCESSOR_TIME_MAX: Duration = Duration::from_millis(1);
 /// The time that makes a command long even if it only waits for the disk. Within less, its thread may just have lost its core.
 const TIME_MAX: Duration = Duration::from_millis(10);
 
+/// The further time for each argument of a command, and its limit. A job would cost a bulk load several times as much.
+const TIME_PER_ARGUMENT: Duration = Duration::from_micros(8);
+const FURTHER_TIME_MAX: Duration = Duration::from_millis(8);
+
 /// The reason why a command is rolled back, whatever its handler returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stop {
@@ -39,6 +43,8 @@ pub struct Meter {
     checked_at: Cell<u64>,
     /// The units at which the command is long; 0 if it may take any number.
     short_work: Cell<u64>,
+    /// The number of the command's arguments.
+    arguments: Cell<usize>,
     /// The time of the first check.
     begun: Cell<Option<Instant>>,
     /// The thread's processor time when the command had run for [`MEASURED_AFTER`].
@@ -53,9 +59,10 @@ impl Meter {
         Self { job: Some(link), ..Self::default() }
     }
 
-    /// Begins a command that is long after `short_work` units.
+    /// Begins a command with this many arguments that is long after `short_work` units.
     #[inline]
-    pub fn begin(&self, short_work: u64) {
+    pub fn begin(&self, short_work: u64, arguments: usize) {
+        self.arguments.set(arguments);
         self.units.set(0);
         self.checked_at.set(CHECKED_EVERY.min(short_work));
         self.short_work.set(short_work);
@@ -105,12 +112,13 @@ impl Meter {
             return false;
         };
         let ran = begun.elapsed();
-        ran >= TIME_MAX
+        let further = FURTHER_TIME_MAX.min(TIME_PER_ARGUMENT.saturating_mul(self.arguments.get() as u32));
+        ran >= TIME_MAX + further
             || ran >= MEASURED_AFTER && {
                 let time = thread_time();
                 let from = self.measured_from.get().unwrap_or(time);
                 self.measured_from.set(Some(from));
-                time.saturating_sub(from) >= PROCESSOR_TIME_MAX
+                time.saturating_sub(from) >= PROCESSOR_TIME_MAX + further
             }
     }
 
@@ -138,8 +146,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_command_is_long_after_many_units_or_some_slow_ones() {
         let meter = Meter::default();
-        for (unit_ms, long_after) in [(0, 4096), (1, 64)] {
-            meter.begin(4096);
+        for (unit_ms, arguments, long_after) in [(0, 1, 4096), (1, 1, 64), (1, 4000, 64)] {
+            meter.begin(4096, arguments);
             let mut units = 1;
             while meter.spend(1) {
                 tokio::time::advance(Duration::from_millis(unit_ms)).await;
@@ -149,5 +157,17 @@ mod tests {
             assert_eq!((units, meter.end()), (long_after, Some(Stop::Long)));
         }
         assert!(meter.spend(1 << 30), "only a command that has begun is counted");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_command_with_many_arguments_gets_more_time() {
+        let meter = Meter::default();
+        for (arguments, goes_on) in [(1, false), (1000, true)] {
+            meter.begin(4096, arguments);
+            assert!(meter.spend(CHECKED_EVERY as usize));
+            tokio::time::advance(TIME_MAX + FURTHER_TIME_MAX / 2).await;
+            assert_eq!(meter.spend(CHECKED_EVERY as usize), goes_on);
+            meter.end();
+        }
     }
 }

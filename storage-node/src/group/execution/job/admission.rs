@@ -101,6 +101,16 @@ impl Execution<'_> {
             && command.args.len() + bytes() / WRITTEN_BYTES_PER_UNIT >= short_work
     }
 
+    #[inline]
+    pub(super) fn begin_meter(&mut self, command: &WireCommand<'_>) {
+        // The commands of a transaction are encoded in one argument, with about eight bytes for each of theirs.
+        let arguments = match command.args.last() {
+            Some(encoded) if command.id == Id::Transaction as u16 => encoded.len() / 8,
+            _ => command.args.len(),
+        };
+        self.pending.meter().begin(self.shared.settings.short_work, arguments);
+    }
+
     /// Runs a command, which the meter stops if it proves to be long and can be a job.
     #[inline]
     pub(in crate::group::execution) fn run_short(&mut self, command: &WireCommand<'_>) -> Step {
@@ -109,7 +119,7 @@ impl Execution<'_> {
                 self.pending.meter().stop(Stop::Long);
                 return Step::Aborted(Reply::Null, 0);
             }
-            self.pending.meter().begin(self.shared.settings.short_work);
+            self.begin_meter(command);
         }
         self.run_one(self.incoming.batch.session, command)
     }

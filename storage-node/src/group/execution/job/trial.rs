@@ -61,7 +61,7 @@ impl Execution<'_> {
         let lookups = self.pending.lookups();
         self.begin_batch();
         self.pending.begin_transaction(self.state, self.cause(command));
-        self.pending.meter().begin(self.shared.settings.short_work);
+        self.begin_meter(command);
         command.each_inner(&mut |spec, inner| _ = self.call(spec, inner));
         let is_long = self.pending.meter().end().is_some();
         self.pending.end_transaction(self.state).discard();
