@@ -103,7 +103,7 @@ impl Workload {
         let mut all =
             [false, true].map(|is_spread| heavy::Client::new(is_spread, &host.to_string(), HEAVY_MEMBERS));
         while !self.is_over.get() {
-            let sets = &mut all[rng.below(2) as usize];
+            let sets = &mut all[rng.below(2)];
             if let Ok(mut connection) = connect(host).await
                 && let Ok(replies) = self.progress.pipeline(&mut connection, &sets.next(&mut rng)).await
             {
