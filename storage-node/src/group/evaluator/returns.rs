@@ -48,7 +48,7 @@ impl Evaluator {
         if returned.number == 0
             && returned.loans.iter().any(|loan| lender.has(loan) && lender.is_changing(&loan.key))
         {
-            tracing::error!(group = %self.shared.group, %home, "a group has lost changes of which this one has written a part: run `miraft cluster verify`");
+            tracing::error!(group = %self.shared.group, %home, "a group has lost changes of which this one has written a part: restore the keys of its last long command from a backup");
         }
         self.linger(now);
         self.observers.awaited.writer = Some(home);

@@ -34,7 +34,7 @@ struct Loan {
     /// The limit of the request on the bytes that the loan carries; 0 if there is none.
     bytes_max: u32,
     since: Instant,
-    /// The ticket that waited for all keys when the loan was made, if one did.
+    /// The older ticket that waited for all keys when the loan was made, if one did.
     overtook: Option<Ticket>,
     /// The oldest ticket with which the loan was recalled.
     recalled: Ticket,
@@ -343,8 +343,7 @@ impl Lender {
         }
         let wish = self.wish_for_all(group, wait_queue);
         let for_all = self.unless_stuck(wish, now);
-        // A move ends jobs, and has no ticket of its own.
-        let overtook = (wish != Ticket::OLDEST).then_some(wish);
+
         let mut lent = Vec::new();
         // The name of all keys comes last, so it is not lent beside an older request for a single key.
         for name in names {
@@ -365,6 +364,8 @@ impl Lender {
             if waiting.is_empty() {
                 self.requests.remove(name);
             }
+            // A move ends jobs, and has no ticket of its own.
+            let overtook = (wish < request.ticket && wish != Ticket::OLDEST).then_some(wish);
             let loan = Loan {
                 bytes_max: request.bytes_max,
                 overtook,
