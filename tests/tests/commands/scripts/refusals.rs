@@ -93,15 +93,15 @@ async fn a_script_or_transaction_that_is_refused_halfway_leaves_nothing() {
     let mut jobs = Jobs::on(&cluster).await;
     let too_much = "-ERR too much would be written";
     for (code, error) in [
-        ("redis.call('BITOP', 'NOT', 'to', 'sparse')", too_much),
-        ("redis.pcall('BITOP', 'NOT', 'to', 'sparse') return 1", too_much),
+        ("redis.call('GETDEL', 'sparse')", too_much),
+        ("redis.pcall('GETDEL', 'sparse') return 1", too_much),
         ("return string.rep(job, 1e9)", "-ERR not enough memory"),
         ("pcall(string.rep, job, 1e9) return 1", "-ERR not enough memory"),
         ("while true do end", "-ERR Script stopped: it ran for too long"),
     ] {
         jobs.script_is_undone(code, error).await;
     }
-    jobs.transaction_is_undone(&["BITOP", "NOT", "to", "sparse"], too_much).await;
+    jobs.transaction_is_undone(&["GETDEL", "sparse"], too_much).await;
     let refused = call(&mut client, &["EVAL", "return redis.call('GET', KEYS[1])", "1", "sparse"]).await;
     assert!(
         refused.contains("may use 33554432 bytes") && refused.contains("`command_memory_bytes`"),
