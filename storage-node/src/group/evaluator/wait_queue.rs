@@ -85,8 +85,8 @@ impl Evaluator {
                 Step::Wait => {}
                 Step::Try if !may_read && !is_first && self.pending.loans().has_borrowed(ticket) => {}
                 Step::Try => has_void_script |= self.take_turn(state, ticket, None),
-                Step::Fail(error) => {
-                    self.take_turn(state, ticket, Some(Failure::Error(error)));
+                Step::Fail(failure) => {
+                    self.take_turn(state, ticket, Some(failure));
                     may_read = true;
                 }
             }

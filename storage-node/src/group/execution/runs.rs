@@ -91,7 +91,8 @@ impl Execution<'_> {
     pub(super) fn step_instead(&mut self, command: &WireCommand<'_>) -> Option<Step> {
         if let Some(failure) = self.pending.loans().turn().and_then(|turn| turn.failure.clone()) {
             return Some(match failure {
-                Failure::Error(error) => Step::Done((Ok(error), 0)),
+                Failure::TooLarge(_) if self.defers_long() && self.may_be_job(command) => self.stop_as_long(),
+                Failure::Error(error) | Failure::TooLarge(error) => Step::Done((Ok(error), 0)),
                 Failure::Deferred => Step::Declined(Outcome::Deferred, 0),
             });
         }

@@ -35,14 +35,16 @@ const STILL_READING: &str = "TRYAGAIN The command was still reading keys of othe
 pub enum Step {
     Wait,
     Try,
-    /// All commands of the run get this error.
-    Fail(Reply),
+    /// All commands of the run get this result.
+    Fail(Failure),
 }
 
 /// The result of all commands of a run that leaves the wait queue without being executed.
 #[derive(Clone)]
 pub enum Failure {
     Error(Reply),
+    /// The run would borrow too much. A command that can be a job tries that, and any other gets this error.
+    TooLarge(Reply),
     /// The proxy sends the commands again, one by one.
     Deferred,
 }
@@ -293,7 +295,8 @@ impl Loans {
         let is_late = run.deadline.is_some_and(|deadline| now >= deadline);
         let is_aside = run.is_aside();
         if run.charge.is_refused || self.would_exceed(ticket, 0) {
-            return Step::Fail(over_limit(bytes_max));
+            let error = over_limit(bytes_max);
+            return Step::Fail(if run.is_wide { Failure::Error(error) } else { Failure::TooLarge(error) });
         }
         if !is_paused && self.has_all_claims(ticket) {
             return if self.read_named(ticket, now) { Step::Wait } else { Step::Try };
@@ -313,10 +316,10 @@ impl Loans {
         let (hopeless, others): (BTreeSet<Bytes>, BTreeSet<Bytes>) = missing.cloned().partition(is_silent);
         let is_reading = hopeless.is_empty() && others.iter().any(|name| self.home.is_reading(name));
         if is_late && is_reading && self.wait_queue.run(ticket).is_wide {
-            return Step::Fail(Reply::error(STILL_READING));
+            return Step::Fail(Failure::Error(Reply::error(STILL_READING)));
         }
         if is_late || self.is_refused(ticket, &others, directory, now) {
-            return Step::Fail(self.failure(hopeless.iter().chain(&others), directory, now));
+            return Step::Fail(Failure::Error(self.failure(hopeless.iter().chain(&others), directory, now)));
         }
         if !hopeless.is_empty() {
             self.wait_queue.step_aside(ticket, &hopeless);

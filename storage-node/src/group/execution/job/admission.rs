@@ -80,7 +80,7 @@ impl Execution<'_> {
     }
 
     #[inline]
-    fn may_be_job(&self, command: &WireCommand<'_>) -> bool {
+    pub(in crate::group::execution) fn may_be_job(&self, command: &WireCommand<'_>) -> bool {
         // Nothing holds the watched keys of a read until its snapshot is taken.
         let is_watching_read = || {
             command.id == Id::Transaction as u16
@@ -111,13 +111,18 @@ impl Execution<'_> {
         self.pending.meter().begin(self.shared.settings.short_work, arguments);
     }
 
+    /// Ends a command that has not begun, so that it comes back as a job.
+    pub(in crate::group::execution) fn stop_as_long(&mut self) -> Step {
+        self.pending.meter().stop(Stop::Long);
+        Step::Aborted(Reply::Null, 0)
+    }
+
     /// Runs a command, which the meter stops if it proves to be long and can be a job.
     #[inline]
     pub(in crate::group::execution) fn run_short(&mut self, command: &WireCommand<'_>) -> Step {
         if self.may_be_job(command) {
             if self.is_long_at_sight(command) {
-                self.pending.meter().stop(Stop::Long);
-                return Step::Aborted(Reply::Null, 0);
+                return self.stop_as_long();
             }
             self.begin_meter(command);
         }
