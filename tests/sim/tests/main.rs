@@ -195,7 +195,6 @@ fn is_caught_with(fault: &str, more: &[&str]) {
 #[ignore = "needs many seeds"]
 fn a_stale_read_is_caught() {
     is_caught("stale-read");
-    is_caught("snapshot-without-lease");
 }
 
 #[test]

@@ -150,12 +150,9 @@ impl Evaluator {
     /// Returns true if the batches in the backlog may read, confirming leadership first if necessary.
     pub(super) async fn may_read(&mut self) -> bool {
         // A write batch needs no confirmation: its replies wait for its commit, which proves leadership.
-        let settings = &self.shared.settings;
         let only_writes = self.table.all(&Wait::UNADMITTED).all(|incoming| {
-            // The check of a job's first attempt would hide this bug. With one unit of short work, every read is such an attempt.
             incoming.batch.seq > 0
-                || settings.planted.has(Bug::SnapshotWithoutLease)
-                    && (incoming.batch.is_job || settings.short_work == 1)
+                || incoming.batch.is_job && self.shared.settings.planted.has(Bug::SnapshotWithoutLease)
         });
         only_writes || self.leads_now().await
     }

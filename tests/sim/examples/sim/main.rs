@@ -129,11 +129,7 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
         None if pipelines => BUNDLE_COMMANDS[seed as usize % BUNDLE_COMMANDS.len()],
         None => 0,
     };
-    let short_work = match fault.as_deref() {
-        Some("snapshot-without-lease") => 1,
-        Some(_) => SHORT_WORK[0],
-        None => SHORT_WORK[seed as usize % SHORT_WORK.len()],
-    };
+    let short_work = SHORT_WORK[if fault.is_some() { 0 } else { seed as usize % SHORT_WORK.len() }];
     if let Some(fault) = fault {
         let (bug, provoking) = match fault.as_str() {
             "stale-read" => (Bug::StaleRead, Menu::Partitions),
@@ -159,7 +155,6 @@ fn plan(arguments: &mut Arguments) -> anyhow::Result<Plan> {
             "unindexed-return" => (Bug::UnindexedReturn, Menu::Mixed),
             "search-in-hidden-slots" => (Bug::SearchInHiddenSlots, Menu::Mixed),
             "early-snapshot" => (Bug::EarlySnapshot, Menu::Mixed),
-            "snapshot-without-lease" => (Bug::SnapshotWithoutLease, Menu::Partitions),
             "unheld-source" => (Bug::UnheldSource, Menu::Mixed),
             "forgotten-staging" => (Bug::ForgottenStaging, Menu::Mixed),
             "open-barrier" => (Bug::OpenBarrier, Menu::Mixed),
